@@ -18,6 +18,7 @@ use rung_proto::{Code, Failure};
 
 use crate::layer;
 use crate::manifest::{self, Manifest, ManifestError, read_manifest};
+use crate::owners::Attributes;
 
 /// Longest path of an entry, in bytes.
 pub const MAX_PATH_BYTES: usize = 1024;
@@ -156,6 +157,18 @@ pub fn visit<R: Read>(
     limits: &Limits,
     sink: &mut dyn FnMut(Item<'_>) -> Result<(), ArchiveError>,
 ) -> Result<Summary, ArchiveError> {
+    visit_with_attributes(bundle, limits, &mut |item, _| sink(item))
+}
+
+/// Like [`visit`], with the attributes of each entry.
+///
+/// # Errors
+/// See [`visit`].
+pub fn visit_with_attributes<R: Read>(
+    bundle: R,
+    limits: &Limits,
+    sink: &mut dyn FnMut(Item<'_>, Attributes) -> Result<(), ArchiveError>,
+) -> Result<Summary, ArchiveError> {
     let meter = Rc::new(Meter { limits: *limits, compressed: Cell::new(0), hit: Cell::new(None) });
     let compressed = Metered { inner: bundle, meter: Rc::clone(&meter), side: Side::Compressed };
     let result = visit_metered(compressed, &meter, sink);
@@ -169,7 +182,7 @@ pub fn visit<R: Read>(
 fn visit_metered<R: Read>(
     compressed: Metered<R>,
     meter: &Rc<Meter>,
-    sink: &mut dyn FnMut(Item<'_>) -> Result<(), ArchiveError>,
+    sink: &mut dyn FnMut(Item<'_>, Attributes) -> Result<(), ArchiveError>,
 ) -> Result<Summary, ArchiveError> {
     let mut decoder = zstd::Decoder::new(compressed).map_err(ArchiveError::Damaged)?.single_frame();
     decoder.window_log_max(MAX_WINDOW_LOG).map_err(ArchiveError::Damaged)?;
@@ -178,7 +191,12 @@ fn visit_metered<R: Read>(
     let mut archive = tar::Archive::new(plain);
     let mut walk = Walk::new(meter.limits.entries);
     for entry in archive.entries().map_err(ArchiveError::Damaged)?.raw(true) {
-        walk.entry(&mut entry.map_err(ArchiveError::Damaged)?, sink)?;
+        let mut entry = entry.map_err(ArchiveError::Damaged)?;
+        let header = entry.header();
+        let [uid, gid] =
+            [header.uid(), header.gid()].map(|id| u32::try_from(id.unwrap_or(0)).unwrap_or(0));
+        let (mode, mtime) = (header.mode().unwrap_or(0), header.mtime().unwrap_or(0));
+        walk.entry(&mut entry, &mut |item| sink(item, Attributes { uid, gid, mode, mtime }))?;
     }
     if walk.long_path.is_some() || walk.long_target.is_some() {
         return Err(entry_error("", "a long name header is not followed by an entry"));

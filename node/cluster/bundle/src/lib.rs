@@ -19,6 +19,7 @@ pub mod error_pages;
 pub mod ignore;
 pub mod layer;
 pub mod manifest;
+pub mod owners;
 pub mod pack;
 pub mod schedule;
 mod scripts;

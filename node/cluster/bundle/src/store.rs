@@ -12,7 +12,8 @@ use std::time::{Duration, SystemTime};
 use rung_proto::{Code, Digest, Failure};
 
 use crate::archive::{ArchiveError, Limits, Summary};
-use crate::unpack::{Owner, compare, unpack_if};
+use crate::owners::Ownership;
+use crate::unpack::{compare, unpack_if};
 
 const SUFFIX: &str = ".tar.zst";
 const TEMPORARY: &str = ".tmp-";
@@ -219,10 +220,10 @@ impl Store {
         &self,
         digest: Digest,
         target: &Path,
-        owner: Owner,
+        owner: impl Into<Ownership> + Copy,
     ) -> Result<BTreeSet<String>, Failure> {
         let pass = |rewrite: &BTreeSet<String>| -> Result<_, Failure> {
-            Ok(compare(self.open_bundle(digest)?, target, &self.limits, owner, rewrite)?)
+            Ok(compare(self.open_bundle(digest)?, target, &self.limits, owner.into(), rewrite)?)
         };
         let damaged = pass(&BTreeSet::new());
         if damaged.as_ref().is_ok_and(BTreeSet::is_empty) {
@@ -246,14 +247,14 @@ impl Store {
         &self,
         digest: Digest,
         target: &Path,
-        owner: Owner,
+        owner: impl Into<Ownership> + Copy,
     ) -> Result<Summary, ArchiveError> {
         let file = self.open_bundle(digest).map_err(|e| ArchiveError::Write {
             path: digest.to_string(),
             source: io::Error::other(e.to_string()),
         })?;
         let reader = HashingReader { inner: file, hasher: blake3::Hasher::new() };
-        let result = unpack_if(reader, target, &self.limits, owner, |reader| {
+        let result = unpack_if(reader, target, &self.limits, owner.into(), |reader| {
             // Bytes after the zstd frame belong to the hash too.
             io::copy(reader, &mut io::sink()).map_err(ArchiveError::Damaged)?;
             let got = Digest(*reader.hasher.finalize().as_bytes());

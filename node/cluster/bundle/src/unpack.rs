@@ -10,11 +10,13 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, RawMode, Uid};
 use rustix::io::Errno;
 
-use crate::archive::{ArchiveError, Item, Limits, Summary, visit};
+use crate::archive::{ArchiveError, Item, Limits, Summary, visit_with_attributes};
+use crate::owners::{Attributes, Ownership};
 
 /// A release is for one user alone: it holds the app's variables, and files that were
 /// private where it was packed.
@@ -31,7 +33,7 @@ pub type Owner = Option<(u32, u32)>;
 /// When the archive is refused or cannot be written; nothing is left behind
 /// then. A `target` that exists is an error.
 pub fn unpack<R: Read>(bundle: R, target: &Path, limits: &Limits) -> Result<Summary, ArchiveError> {
-    unpack_if(bundle, target, limits, None, |_| Ok(()))
+    unpack_if(bundle, target, limits, Ownership::Single(None), |_| Ok(()))
 }
 
 /// Like [`unpack`], but gives all of it to `owner`, and asks `accept` about the reader's
@@ -40,14 +42,16 @@ pub(crate) fn unpack_if<R: Read>(
     mut bundle: R,
     target: &Path,
     limits: &Limits,
-    owner: Owner,
+    owner: Ownership,
     accept: impl FnOnce(&mut R) -> Result<(), ArchiveError>,
 ) -> Result<Summary, ArchiveError> {
     let building = Building::create(target)?;
     let root = building.open()?;
-    let summary = visit(&mut bundle, limits, &mut |item| write_item(&root, owner, item))?;
+    let summary = visit_with_attributes(&mut bundle, limits, &mut |item, attributes| {
+        write_item(&root, owner, item, attributes)
+    })?;
     accept(&mut bundle)?;
-    if let Some((uid, gid)) = owner {
+    if let Some((uid, gid)) = owner.of(0, 0) {
         let ids = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
         rustix::fs::fchown(&root, ids.0, ids.1)
             .map_err(|e| write_error(&building.path, e.into()))?;
@@ -68,12 +72,12 @@ pub(crate) fn compare(
     mut bundle: impl Read,
     target: &Path,
     limits: &Limits,
-    owner: Owner,
+    owner: Ownership,
     rewrite: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, ArchiveError> {
     let root = OwnedFd::from(File::open(target).map_err(|error| write_error(target, error))?);
     let mut damaged = BTreeSet::new();
-    visit(&mut bundle, limits, &mut |mut item| {
+    visit_with_attributes(&mut bundle, limits, &mut |mut item, attributes| {
         let (Item::Directory { path } | Item::File { path, .. } | Item::Symlink { path, .. }) =
             item;
         let parent = open_parent(&root, path);
@@ -81,7 +85,7 @@ pub(crate) fn compare(
             // If it remains, creating it fails.
             let _ =
                 parent.and_then(|(dir, name)| rustix::fs::unlinkat(dir, name, AtFlags::empty()));
-            return write_item(&root, owner, item);
+            return write_item(&root, owner, item, attributes);
         }
         if !parent.is_ok_and(|(dir, name)| is_intact(&dir, name, &mut item).unwrap_or(false)) {
             damaged.insert(path.to_owned());
@@ -153,15 +157,24 @@ impl Drop for Building {
     }
 }
 
-fn write_item(root: &OwnedFd, owner: Owner, item: Item<'_>) -> Result<(), ArchiveError> {
+fn write_item(
+    root: &OwnedFd,
+    owner: Ownership,
+    item: Item<'_>,
+    attributes: Attributes,
+) -> Result<(), ArchiveError> {
     let path = match &item {
         Item::Directory { path } | Item::File { path, .. } | Item::Symlink { path, .. } => *path,
     };
     let error = |source: io::Error| write_error(Path::new(path), source);
     let (parent, name) = open_parent(root, path).map_err(|e| error(e.into()))?;
+    let kept = matches!(owner, Ownership::Mapped(_)).then_some(attributes);
+    let mode = |mask: u32, default| {
+        Mode::from_raw_mode(kept.map_or(default, |it| (it.mode & mask) as RawMode))
+    };
     match item {
         Item::Directory { .. } => {
-            let mode = Mode::from_raw_mode(DIRECTORY_MODE);
+            let mode = mode(0o3777, DIRECTORY_MODE);
             rustix::fs::mkdirat(&parent, name, mode).map_err(|e| error(e.into()))?;
             // The umask may have taken bits away that the app's user needs.
             rustix::fs::chmodat(&parent, name, mode, AtFlags::empty())
@@ -177,11 +190,17 @@ fn write_item(root: &OwnedFd, owner: Owner, item: Item<'_>) -> Result<(), Archiv
                 .map_err(|e| error(e.into()))?;
             let mut file = File::from(fd);
             copy(content, &mut file, path)?;
-            let mode = Mode::from_raw_mode(if executable { DIRECTORY_MODE } else { FILE_MODE });
+            if let Some(time) =
+                kept.and_then(|it| UNIX_EPOCH.checked_add(Duration::from_secs(it.mtime)))
+            {
+                file.set_modified(time).map_err(error)?;
+            }
+            // Never set-user-ID: the file still belongs to the node.
+            let mode = mode(0o777, if executable { DIRECTORY_MODE } else { FILE_MODE });
             rustix::fs::fchmod(&file, mode).map_err(|e| error(e.into()))?;
         }
     }
-    let Some((uid, gid)) = owner else { return Ok(()) };
+    let Some((uid, gid)) = owner.of(attributes.uid, attributes.gid) else { return Ok(()) };
     let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
     rustix::fs::chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)
         .map_err(|e| error(e.into()))

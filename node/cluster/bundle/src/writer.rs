@@ -1,5 +1,5 @@
-//! Writes the archive of a bundle or a layer. The same entries give the same bytes: times,
-//! owners and all mode bits but the executable bit are left out.
+//! Writes the archive of a bundle or a layer. The same entries give the same bytes. Only
+//! images record times, owners and modes beyond the executable bit.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -9,6 +9,7 @@ use rung_proto::Digest;
 
 use crate::archive::{self, Limits};
 use crate::layer;
+use crate::owners::Attributes;
 use crate::pack::PackError;
 
 const LEVEL: i32 = 3;
@@ -21,6 +22,7 @@ pub struct Writer<W: Write> {
     limits: Limits,
     entries: usize,
     bytes: u64,
+    next: Option<Attributes>,
 }
 
 impl<W: Write> Writer<W> {
@@ -28,7 +30,8 @@ impl<W: Write> Writer<W> {
         let hasher = blake3::Hasher::new();
         let hashing = Hashing { inner: out, hasher, bytes: 0, limit: limits.compressed };
         let encoder = zstd::Encoder::new(hashing, LEVEL).map_err(PackError::Write)?;
-        Ok(Self { builder: tar::Builder::new(encoder), limits: *limits, entries: 0, bytes: 0 })
+        let builder = tar::Builder::new(encoder);
+        Ok(Self { builder, limits: *limits, entries: 0, bytes: 0, next: None })
     }
 
     /// Starts a layer. The marker names the app, so that apps never share an unpacked layer,
@@ -40,6 +43,12 @@ impl<W: Write> Writer<W> {
         let mut writer = Self::new(out, limits)?;
         writer.file(layer::MARKER, false, app.len() as u64, app.as_bytes())?;
         Ok(writer)
+    }
+
+    /// Sets the attributes of the next entry.
+    pub fn with(&mut self, attributes: Attributes) -> &mut Self {
+        self.next = Some(attributes);
+        self
     }
 
     /// # Errors
@@ -118,12 +127,14 @@ impl<W: Write> Writer<W> {
             return Err(PackError::TooLarge { what: "bytes", limit: self.limits.decompressed });
         }
         let mut header = tar::Header::new_gnu();
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(0);
+        let Attributes { uid, gid, mode, mtime } =
+            self.next.take().unwrap_or(Attributes { mode, ..Attributes::default() });
+        header.set_uid(uid.into());
+        header.set_gid(gid.into());
+        header.set_mtime(mtime);
         header.set_size(size);
         header.set_entry_type(kind);
-        header.set_mode(mode);
+        header.set_mode(mode & 0o7777);
         Ok(header)
     }
 }

@@ -50,6 +50,23 @@ pub(crate) fn attach(
     })
 }
 
+/// Makes connections to each address use its second port instead of its first.
+pub(crate) fn redirect_connections(
+    cgroup: Option<&Path>,
+    redirects: &[(Ipv4Addr, u16, u16)],
+) -> Result<(), HookError> {
+    let cgroup = cgroup.ok_or(HookError::NoCgroup)?;
+    let attach = |hook: Hook, convert: fn(Ipv4Addr) -> IpAddr| {
+        let rules = redirects.iter().map(|&(ip, from, to)| Rule {
+            when: [address(convert(ip)), port(from)].concat(),
+            set: port(to),
+        });
+        rung_sched::blocking(|| bpf::attach(cgroup, hook, &bpf::compile(&Vec::from_iter(rules))))
+    };
+    attach(Hook::Connect4, IpAddr::V4)?;
+    Ok(attach(Hook::Connect6, |ip| ip.to_ipv6_mapped().into())?)
+}
+
 /// The addresses of one IP version.
 struct Addresses<'a> {
     host: IpAddr,

@@ -35,6 +35,8 @@ pub(crate) enum Hook {
     Egress = 1,
     Bind4 = 8,
     Bind6 = 9,
+    Connect4 = 10,
+    Connect6 = 11,
 }
 
 /// A 32-bit field of the program's context, and a value.
@@ -127,7 +129,7 @@ struct AttachAttributes {
 pub(crate) fn attach(cgroup: &Path, hook: Hook, program: &[Instruction]) -> io::Result<()> {
     let program_type = match hook {
         Hook::Ingress | Hook::Egress => BPF_PROG_TYPE_CGROUP_SKB,
-        Hook::Bind4 | Hook::Bind6 => BPF_PROG_TYPE_CGROUP_SOCK_ADDR,
+        _ => BPF_PROG_TYPE_CGROUP_SOCK_ADDR,
     };
     let (cgroup, program) = (File::open(cgroup)?, load(program_type, hook as u32, program)?);
     let attributes = AttachAttributes {

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
 
-pub(crate) use helper::{Cause, create_path, mount, path_of};
+pub(crate) use helper::{Cause, Mounted, create_path, mount, path_of};
 
 use crate::instance::InstanceSpec;
 use crate::logs::{self, AppLog, LogLine, Source};

@@ -70,8 +70,10 @@ pub(crate) fn environment(
     port: Option<u16>,
     paths: &Paths,
     user_name: &str,
+    is_container: bool,
 ) -> Result<Variables, EnvError> {
     let mut env = defaults(spec, paths, user_name);
+    env.retain(|name, _| !is_container || name == "PATH" || name == "LANG");
     env.extend(spec.manifest.env.clone());
     let build = spec.manifest.build.as_ref();
     let is_visible = |name: &String| {
@@ -97,8 +99,8 @@ pub(crate) fn environment(
         }
     }
     if let Some(port) = port {
-        set("PORT", port.to_string());
-        set("HOST", config.host.to_string());
+        set("PORT", spec.manifest.web.port.filter(|_| is_container).unwrap_or(port).to_string());
+        set("HOST", if is_container { "0.0.0.0".to_owned() } else { config.host.to_string() });
     }
     if let (Some(_), Some(path)) = (build, env.get_mut("PATH")) {
         let own = APP_PATH.map(|directory| paths.app.join(directory).display().to_string());

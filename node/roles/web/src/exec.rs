@@ -17,13 +17,14 @@ use rustix::thread::{Gid, Uid};
 use serde::{Deserialize, Serialize};
 
 use crate::cgroups::Groups;
-use crate::directories::{self, MountSpec};
+use crate::directories::{self, MountSpec, Mounted};
 use crate::hostname::Hostname;
 use crate::image_root::{self, Identity};
 use crate::program::{self, Program};
 use crate::sandbox::Isolation;
 use crate::view::{self, View};
-use crate::{descriptors, terminal, user_namespace};
+use crate::volume::ShippedOwners;
+use crate::{container, descriptors, terminal, user_namespace};
 
 /// The argument that stands for this step.
 pub const EXEC_ARGUMENT: &str = "exec-app";
@@ -75,6 +76,17 @@ pub(crate) struct ExecSpec {
     pub env: BTreeMap<String, String>,
     /// Soft and hard limit of open files, if the hard limit allows it.
     pub open_files: u64,
+    /// Set for `[image] container`, even on a node that cannot run containers.
+    #[serde(default)]
+    pub entrypoint: Option<Vec<String>>,
+    #[serde(default)]
+    pub container: Option<container::Spec>,
+}
+
+impl ExecSpec {
+    pub fn is_write_blocked(&self) -> bool {
+        self.volume.as_ref().is_some_and(|volume| volume.is_write_blocked)
+    }
 }
 
 /// Becomes the app that standard input describes. To be called before anything
@@ -83,8 +95,8 @@ pub(crate) struct ExecSpec {
 pub fn exec_app() -> ! {
     let spec = read_spec();
     let spec = spec.map_err(|error| format!("cannot read the description of the app: {error}"));
-    match spec.and_then(|spec| prepare(&spec).map(|()| spec)) {
-        Ok(spec) => exit(program::execute(&spec)),
+    match spec.and_then(|spec| run(&spec)) {
+        Ok(status) => exit(status),
         Err(error) => {
             eprintln!("rung: {error}");
             exit(program::CANNOT_EXECUTE)
@@ -104,14 +116,15 @@ fn read_spec() -> io::Result<ExecSpec> {
     Ok(serde_json::from_slice(&bytes)?)
 }
 
-fn prepare(spec: &ExecSpec) -> Result<(), String> {
-    let failed = |what: &str| {
-        let what = what.to_owned();
-        move |error: rustix::io::Errno| format!("cannot {what}: {error}")
-    };
+fn failed(what: &'static str) -> impl Fn(rustix::io::Errno) -> String {
+    move |error| format!("cannot {what}: {error}")
+}
+
+fn run(spec: &ExecSpec) -> Result<i32, String> {
     rustix::process::setsid().map_err(failed("start a session"))?;
     if let Some(path) = &spec.terminal {
-        terminal::adopt(path).map_err(|e| format!("cannot use the terminal: {e}"))?;
+        terminal::adopt(path, spec.container.is_none())
+            .map_err(|e| format!("cannot use the terminal: {e}"))?;
     }
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     if spec.below_node {
@@ -123,12 +136,22 @@ fn prepare(spec: &ExecSpec) -> Result<(), String> {
     limit(Resource::Core, 0).map_err(failed("disable core dumps"))?;
     limit(Resource::Nofile, spec.open_files).map_err(failed("limit open files"))?;
     descriptors::close_on_exec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))?;
-    enter_surroundings(spec)?;
-    if spec.volume.as_ref().is_some_and(|volume| volume.is_write_blocked) {
+    if spec.is_write_blocked() {
         eprintln!("rung: the disk is nearly full, so writes to files fail; see `ctl doctor`");
         crate::volume::space::ignore_size_signal();
+    }
+    if let (Some(it), Some(view), Some(user)) = (&spec.container, &spec.view, spec.user) {
+        return container::run(spec, it, view, user).map_err(|error| error.to_string());
+    }
+    enter_surroundings(spec)?;
+    if spec.is_write_blocked() {
         limit(Resource::Fsize, 0).map_err(failed("block writes"))?;
     }
+    seal(spec).map(|()| program::execute(spec))
+}
+
+/// Forbids new privileges, and ties the process to the node.
+pub(crate) fn seal(spec: &ExecSpec) -> Result<(), String> {
     // A node that is not root may have been given some. Old kernels have none.
     let _ = rustix::thread::clear_ambient_capability_set();
     rustix::thread::set_no_new_privs(true).map_err(failed("set no_new_privs"))?;
@@ -160,15 +183,7 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
         become_user(spec)?;
         user_namespace::enter().map_err(|error| error.to_string())?;
     }
-    view::enter(view, user)?;
-    spec.volume.iter().try_for_each(|it| it.bind(user)).map_err(|error| error.to_string())?;
-    let mounted = spec.mounts.as_ref().map(|it| directories::mount(it, user, spec.parent));
-    let mounted = mounted.transpose().map_err(|error| error.to_string())?;
-    // Most workers run well without it.
-    if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
-        eprintln!("rung: this worker keeps the machine's host name: {error}");
-    }
-    spec.isolation.enter(view).map_err(|error| error.to_string())?;
+    let (_, mounted) = mount_all(spec, view, user)?;
     let identity = view.image.then(|| image_root::enter(&view.user_name, user));
     let identity = identity.transpose().map_err(|error| error.to_string())?;
     if view.user_namespace {
@@ -179,34 +194,62 @@ fn enter_surroundings(spec: &ExecSpec) -> Result<(), String> {
     // Only without privileges: an image's links may lead to another process's root in /proc.
     identity.map_or(Ok(()), Identity::install).map_err(|error| error.to_string())?;
     enter_folder()?;
-    let seeded = mounted.into_iter().flatten().try_for_each(|directory| directory.seed());
+    let seeded = mounted.into_iter().try_for_each(|directory| directory.seed());
     seeded.map_err(|error| error.to_string())
+}
+
+pub(crate) fn mount_all(
+    spec: &ExecSpec,
+    view: &View,
+    user: (u32, u32),
+) -> Result<(ShippedOwners, Vec<Mounted>), String> {
+    view::enter(view, user)?;
+    let volumes = spec.volume.as_ref().map(|it| it.bind(user));
+    let volumes = volumes.transpose().map_err(|error| error.to_string())?;
+    let mounted = spec
+        .mounts
+        .as_ref()
+        .map(|it| directories::mount(it, user, spec.parent, spec.container.is_some()));
+    let mounted = mounted.transpose().map_err(|error| error.to_string())?;
+    // Most workers run well without it.
+    if let Some(Err(error)) = spec.hostname.as_ref().map(Hostname::apply) {
+        eprintln!("rung: this worker keeps the machine's host name: {error}");
+    }
+    spec.isolation.enter(view).map_err(|error| error.to_string())?;
+    Ok((volumes.unwrap_or_default(), mounted.unwrap_or_default()))
 }
 
 fn become_user(spec: &ExecSpec) -> Result<(), String> {
     let Some((uid, gid)) = spec.user else { return Ok(()) };
-    let tasks = spec.max_tasks.unwrap_or(rung_cgroups::MAX_APP_TASKS);
     // Counted for the whole user, so it is no limit to set on our own.
-    limit(Resource::Nproc, tasks.into()).map_err(|e| format!("cannot limit processes: {e}"))?;
-    // Programs that log to /dev/stdout open the pipe again, which only its owner may.
+    limit_tasks(spec).map_err(|e| format!("cannot limit processes: {e}"))?;
+    give_streams(uid, gid);
+    change_user(uid, gid, &[]).map_err(failed("change the user"))
+}
+
+pub(crate) fn limit_tasks(spec: &ExecSpec) -> Result<(), rustix::io::Errno> {
+    limit(Resource::Nproc, spec.max_tasks.unwrap_or(rung_cgroups::MAX_APP_TASKS).into())
+}
+
+/// Programs that log to /dev/stdout open the pipe again, which only its owner may.
+pub(crate) fn give_streams(uid: u32, gid: u32) {
     for stream in [rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr()] {
         let _ = std::os::unix::fs::fchown(stream, Some(uid), Some(gid));
     }
-    change_user(uid, gid).map_err(|error| format!("cannot change the user: {error}"))
 }
 
 /// Never raises a limit above the hard one that is in force.
-fn limit(resource: Resource, wanted: u64) -> Result<(), rustix::io::Errno> {
+pub(crate) fn limit(resource: Resource, wanted: u64) -> Result<(), rustix::io::Errno> {
     let hard = rustix::process::getrlimit(resource).maximum.unwrap_or(u64::MAX);
     let value = Some(wanted.min(hard));
     rustix::process::setrlimit(resource, Rlimit { current: value, maximum: value })
 }
 
-/// Real, effective and saved ids, and no supplementary groups. The calls act on
+/// Real, effective and saved ids, and the supplementary groups. The calls act on
 /// the calling thread, which is the only one.
-fn change_user(uid: u32, gid: u32) -> Result<(), rustix::io::Errno> {
+pub(crate) fn change_user(uid: u32, gid: u32, groups: &[Gid]) -> Result<(), rustix::io::Errno> {
     let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
-    rustix::thread::set_thread_groups(&[])?;
+    rustix::thread::set_thread_groups(groups)?;
     rustix::thread::set_thread_res_gid(gid, gid, gid)?;
     rustix::thread::set_thread_res_uid(uid, uid, uid)
 }

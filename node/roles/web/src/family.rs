@@ -33,6 +33,9 @@ pub(crate) struct Family {
     /// got the number once the first process had ended.
     #[serde(skip)]
     recent: bool,
+    /// Set for a container, whose first process is its supervisor. It replaces SIGTERM.
+    #[serde(skip)]
+    pub stop_signal: Option<i32>,
 }
 
 impl Family {
@@ -40,7 +43,7 @@ impl Family {
     pub fn new(pid: u32, groups: Groups, env: &BTreeMap<String, String>) -> Self {
         let mark = env.get(MARK).filter(|mark| !mark.is_empty()).cloned();
         let start_time = procfs::stat(pid).map_or(0, |stat| stat.start_time);
-        Self { pid, start_time, groups, mark, recent: true }
+        Self { pid, start_time, groups, mark, recent: true, stop_signal: None }
     }
 
     pub fn groups(&self) -> &Groups {
@@ -87,11 +90,23 @@ impl Family {
         if signal == Signal::KILL {
             self.groups.kill();
         }
-        send(&self.processes(), signal);
+        let stop = |number| crate::container::stop(self.pid, &self.processes(), number);
+        match self.stop_signal {
+            Some(number) if signal == Signal::TERM => stop(number),
+            Some(_)
+                if ![Signal::KILL, Signal::STOP, Signal::CONT, Signal::WINCH].contains(&signal) =>
+            {
+                stop(signal.as_raw())
+            }
+            _ => send(&self.processes(), signal),
+        }
     }
 
     /// Sends a signal to the command itself, which ends what it has started in its own order.
     pub fn signal_command(&self, signal: Signal) {
+        if self.stop_signal.is_some() {
+            return self.signal(signal);
+        }
         send(&command::own(self.pid, &self.processes()), signal);
     }
 

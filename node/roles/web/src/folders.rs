@@ -60,11 +60,15 @@ pub(crate) fn make_own(path: &Path, user: Option<(u32, u32)>) -> io::Result<()> 
 pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(from)?;
     if metadata.is_dir() {
-        fs::DirBuilder::new().mode(0o700).create(to)?;
+        // The layers of an image share directories.
+        if !fs::symlink_metadata(to).is_ok_and(|it| it.is_dir()) {
+            fs::DirBuilder::new().mode(0o700).create(to)?;
+        }
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
             copy(&from.join(&name), &to.join(&name))?;
         }
+        fs::set_permissions(to, metadata.permissions())?;
     } else if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
     } else {
@@ -74,6 +78,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
             _ => {}
         }
         fs::copy(from, to)?;
+        fs::File::open(to)?.set_modified(metadata.modified()?)?;
     }
     let is_other = |to: &fs::Metadata| (to.uid(), to.gid()) != (metadata.uid(), metadata.gid());
     if is_other(&fs::symlink_metadata(to)?) {

@@ -34,7 +34,10 @@ pub(crate) struct RootError {
     source: io::Error,
 }
 
-fn step<T>(what: &'static str, work: impl FnOnce() -> io::Result<T>) -> Result<T, RootError> {
+pub(crate) fn step<T>(
+    what: &'static str,
+    work: impl FnOnce() -> io::Result<T>,
+) -> Result<T, RootError> {
     work().map_err(|source| RootError { what, source })
 }
 
@@ -43,7 +46,7 @@ fn step<T>(what: &'static str, work: impl FnOnce() -> io::Result<T>) -> Result<T
 pub(crate) struct Identity {
     name: String,
     user: (u32, u32),
-    network_files: Vec<(&'static str, Vec<u8>)>,
+    pub network_files: Vec<(&'static str, Vec<u8>)>,
 }
 
 /// Replaces the root with the image, which the view has mounted at [`view::APP`]. Afterwards the
@@ -137,11 +140,16 @@ fn replace(path: &str, content: &[u8]) -> io::Result<()> {
     }
 }
 
-fn add_account(path: &str, id: u32, line: &str) -> io::Result<()> {
+pub(crate) fn read_accounts(path: &str) -> io::Result<Vec<u8>> {
     let mut accounts = Vec::new();
     if Path::new(path).is_file() {
         File::open(path)?.take(MAX_ACCOUNTS_BYTES).read_to_end(&mut accounts)?;
     }
+    Ok(accounts)
+}
+
+fn add_account(path: &str, id: u32, line: &str) -> io::Result<()> {
+    let mut accounts = read_accounts(path)?;
     if view::name_of(&accounts, id).is_some() {
         return Ok(());
     }

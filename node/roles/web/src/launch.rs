@@ -1,12 +1,13 @@
 //! Starting the process of an instance or a run.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_bundle::owners::Ownership;
 use rung_cgroups::Owner;
 use rung_proto::InstanceId;
 use rustix::process::Signal;
@@ -27,7 +28,7 @@ use crate::ports::PortLease;
 use crate::program::Program;
 use crate::role::Shared;
 use crate::view::{self, Means, View};
-use crate::{folders, packages, warnings};
+use crate::{container, folders, packages, warnings};
 
 /// How long the test command of a release may take.
 const TEST: Duration = Duration::from_secs(120);
@@ -79,7 +80,10 @@ pub(crate) async fn prepare(
             "release {release} was not built for the platform of {node}; deploy again"
         ));
     }
-    let owner = shared.user_of(&spec.app).await?;
+    let owner = match shared.user_of(&spec.app).await? {
+        Some((uid, _)) if shared.is_container(spec) => Ownership::Mapped(uid),
+        owner => Ownership::Single(owner),
+    };
     let layers = spec.layers.iter().map(|layer| shared.releases.ready(*layer, owner));
     join_all(layers).await.into_iter().collect()
 }
@@ -149,13 +153,17 @@ impl Launch {
         let user = shared.user_of(&spec.app).await?;
         let user_name = shared.users.name_of(&spec.app);
         let (view, paths) = self.view(&user_name, process.cache.as_deref());
-        let mut env = environment(&shared.config, spec, process.port, &paths, &user_name)
-            .map_err(|error| error.to_string())?;
+        let is_container = shared.is_container(spec);
+        let mut env =
+            environment(&shared.config, spec, process.port, &paths, &user_name, is_container)
+                .map_err(|error| error.to_string())?;
         let (terminal, term) = process.terminal.unzip();
         env.extend(term.map(|term| ("TERM".to_owned(), term)));
         let worker = spec.process.as_deref().filter(|_| view.is_some());
-        let hostname =
-            worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, shared.config.host));
+        let worker =
+            worker.or(is_container.then_some(if spec.run.is_some() { "run" } else { "web" }));
+        let host = if is_container { Ipv4Addr::LOCALHOST.into() } else { shared.config.host };
+        let hostname = worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, host));
         let listening = Receiver::listen(spec, user)
             .map_err(|error| format!("its shared directories cannot be prepared: {error}"))?;
         let (mounts, receiver) = listening.unzip();
@@ -172,6 +180,13 @@ impl Launch {
         if let Some(error) = shared.sandbox.error().filter(|_| is_reported) {
             self.note(format!("the sandbox is not enforced: {error}")).await;
         }
+        if let (Some(_), Err(error)) = (spec.manifest.container(), &shared.pasta) {
+            self.note(format!("the image does not run as a container: {error}")).await;
+        }
+        let container = container::Spec::new(self, process.port, &groups).map_err(|error| {
+            groups.remove();
+            error.to_string()
+        })?;
         let exec = ExecSpec {
             parent: std::process::id(),
             user,
@@ -189,6 +204,8 @@ impl Launch {
             terminal,
             env,
             open_files: shared.config.open_files,
+            entrypoint: spec.manifest.container().map(|it| it.entrypoint.clone()),
+            container,
         };
         let child = shared.spawner.launch(&shared.config.exec_helper, &exec).await;
         let child = child.map_err(|error| {
@@ -199,7 +216,9 @@ impl Launch {
         if let Some(receiver) = receiver {
             shared.directories.start(receiver, pid, Arc::clone(&self.log));
         }
-        let family = Arc::new(Family::new(pid, exec.groups, &exec.env));
+        let mut family = Family::new(pid, exec.groups, &exec.env);
+        family.stop_signal = exec.container.map(|it| it.settings.stop_signal);
+        let family = Arc::new(family);
         let record = {
             let (shared, id, family) = (Arc::clone(shared), spec.id, Family::clone(&family));
             move || shared.sessions.add(id, family)
@@ -217,7 +236,9 @@ impl Launch {
         let owner = if self.spec.run.is_some() { Owner::Run(app) } else { Owner::App(app) };
         let mut groups = Groups::new(self.shared.cgroups.make(owner, self.spec.limits()));
         let web = &self.spec.manifest.web;
-        if let Some(port) = port.filter(|_| !web.allow_public_listen) {
+        if self.shared.is_container(&self.spec) {
+            // Its listeners are in its own network namespace.
+        } else if let Some(port) = port.filter(|_| !web.allow_public_listen) {
             groups.redirect_listeners(SocketAddr::new(self.shared.config.host, port), web.port);
         } else if port.is_none()
             && self.spec.worker().is_some()

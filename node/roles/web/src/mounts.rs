@@ -81,10 +81,12 @@ pub(crate) fn mount_fuse(
     device: &impl AsRawFd,
     to: &Path,
     (uid, gid): (u32, u32),
+    is_container: bool,
 ) -> io::Result<()> {
+    // A bucket stores no owners, so all users of a container have full access.
+    let access = if is_container { "allow_other" } else { "default_permissions" };
     let device = device.as_raw_fd();
-    let options =
-        format!("fd={device},rootmode=40000,user_id={uid},group_id={gid},default_permissions");
+    let options = format!("fd={device},rootmode=40000,user_id={uid},group_id={gid},{access}");
     mount_new("fuse.rung", to, &options)
 }
 
@@ -103,6 +105,14 @@ pub(crate) fn enter_user_namespace() -> io::Result<()> {
 /// The system call's.
 pub(crate) fn bind_tree(from: &Path, to: &Path) -> io::Result<()> {
     mount(Some(from), to, None, libc::MS_BIND | libc::MS_REC, "")
+}
+
+/// Covers `/dev/net/tun` with one that every user may open, as it is under udev.
+pub(crate) fn provide_tun() -> io::Result<()> {
+    use rustix::fs::{CWD, FileType, Mode, chmod, makedev, mknodat};
+    mount(Some(Path::new("tmpfs")), Path::new("/dev/net"), Some("tmpfs"), 0, "mode=0755,size=4k")?;
+    mknodat(CWD, "/dev/net/tun", FileType::CharacterDevice, Mode::empty(), makedev(10, 200))?;
+    Ok(chmod("/dev/net/tun", Mode::from_raw_mode(0o666))?)
 }
 
 /// Mounts an empty set of pseudo-terminals.

@@ -38,6 +38,12 @@ pub(crate) enum Program {
 /// Returns the exit status, unless the program has replaced this process.
 pub(crate) fn execute(spec: &ExecSpec) -> i32 {
     let folder = Path::new(".");
+    if let (Some(entrypoint), None | Some(Program::Console(_))) = (&spec.entrypoint, &spec.program)
+    {
+        let mut command = crate::container::command::of(spec, entrypoint);
+        let error = command.exec();
+        return not_started(spec, &command, &error);
+    }
     match &spec.program {
         None if is_image(spec) && !Path::new("/bin/sh").exists() => exec_without_shell(spec),
         None => exec(spec, &["/bin/sh", "-c", &shell_line(&spec.command)], Stdio::null()),
@@ -78,15 +84,21 @@ fn exec_without_shell(spec: &ExecSpec) -> i32 {
     exec(spec, &argv.iter().map(String::as_str).collect::<Vec<_>>(), Stdio::null())
 }
 
-fn fail(error: &dyn std::error::Error) -> i32 {
+pub(crate) fn fail(error: &dyn std::error::Error) -> i32 {
     eprintln!("rung: error: {error}");
     1
 }
 
 fn exec(spec: &ExecSpec, argv: &[&str], stdin: Stdio) -> i32 {
     let (program, arguments) = argv.split_first().unwrap_or((&"", &[]));
-    let error =
-        Command::new(program).args(arguments).env_clear().envs(&spec.env).stdin(stdin).exec();
+    let mut command = Command::new(program);
+    let error = command.args(arguments).env_clear().envs(&spec.env).stdin(stdin).exec();
+    not_started(spec, &command, &error)
+}
+
+/// Logs the error, and returns the exit status for it.
+pub(crate) fn not_started(spec: &ExecSpec, command: &Command, error: &io::Error) -> i32 {
+    let program = &*command.get_program().to_string_lossy();
     // A directory of PATH that the user may not read turns "not found" into "denied".
     let is_missing = match error.kind() {
         io::ErrorKind::PermissionDenied if !program.contains('/') => {

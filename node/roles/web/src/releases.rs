@@ -8,13 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use rung_bundle::{Owner, Store};
+use rung_bundle::Store;
+use rung_bundle::owners::Ownership;
 use rung_proto::Digest;
 
 use crate::Fetch;
 
 /// A verification stays valid for this multiple of its duration, so that starts share it.
 const VERIFICATION_VALIDITY: u32 = 20;
+/// Marks the directory of a layer that was unpacked for a container.
+const MAPPED: &str = ".ids";
 
 #[derive(Default)]
 struct Use {
@@ -38,15 +41,23 @@ impl Releases {
     }
 
     /// The directory of a release, fetched and unpacked if need be, all of it `owner`'s.
-    pub async fn ready(&self, digest: Digest, owner: Owner) -> Result<PathBuf, String> {
+    pub async fn ready(
+        &self,
+        digest: Digest,
+        owner: impl Into<Ownership>,
+    ) -> Result<PathBuf, String> {
+        let owner: Ownership = owner.into();
         let turn = self.turn(digest);
         let mut usage = turn.lock().await;
         let started = *usage.requested.insert(Instant::now());
         let valid_until = || Some(started + started.elapsed() * VERIFICATION_VALIDITY);
-        let target = self.dir.join(digest.to_string());
+        let suffix = if matches!(owner, Ownership::Mapped(_)) { MAPPED } else { "" };
+        let target = self.dir.join(format!("{digest}{suffix}"));
         match fs::symlink_metadata(&target) {
             Ok(found)
-                if owner.is_none_or(|(uid, gid)| (found.uid(), found.gid()) == (uid, gid)) =>
+                if owner
+                    .of(0, 0)
+                    .is_none_or(|(uid, gid)| (found.uid(), found.gid()) == (uid, gid)) =>
             {
                 if usage.verified_until < Some(started) {
                     self.verify(digest, &target, owner).await?;
@@ -75,7 +86,7 @@ impl Releases {
 
     /// Repairs an unpacked release from its bundle. If no node has that, the files are the last copy
     /// and are used as they are.
-    async fn verify(&self, digest: Digest, target: &Path, owner: Owner) -> Result<(), String> {
+    async fn verify(&self, digest: Digest, target: &Path, owner: Ownership) -> Result<(), String> {
         if !self.store.has(digest)
             && let Err(why) = (self.fetch)(digest).await
         {
@@ -107,8 +118,10 @@ impl Releases {
     pub fn gc(&self, keep: &BTreeSet<Digest>, computed: Instant) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
-            let digest: Option<Digest> =
-                entry.file_name().to_str().and_then(|name| name.parse().ok());
+            let digest: Option<Digest> = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.trim_end_matches(MAPPED).parse().ok());
             let Some(digest) = digest.filter(|digest| !keep.contains(digest)) else {
                 continue;
             };

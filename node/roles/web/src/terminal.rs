@@ -44,11 +44,14 @@ impl Window {
     }
 }
 
-/// Makes a terminal the controlling terminal and the standard streams of this process, which must
-/// lead a session.
-pub(crate) fn adopt(path: &Path) -> io::Result<()> {
-    let terminal = rustix::fs::open(path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
-    rustix::process::ioctl_tiocsctty(&terminal)?;
+/// Makes a terminal the standard streams of this process. To control it too, the process must lead
+/// a session.
+pub(crate) fn adopt(path: &Path, controls: bool) -> io::Result<()> {
+    let terminal =
+        rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
+    if controls {
+        rustix::process::ioctl_tiocsctty(&terminal)?;
+    }
     rustix::stdio::dup2_stdin(&terminal)?;
     rustix::stdio::dup2_stdout(&terminal)?;
     Ok(rustix::stdio::dup2_stderr(&terminal)?)

@@ -23,9 +23,10 @@ impl LeaderRequests {
         set: &Environment,
     ) -> Result<Prepared, Failure> {
         let (manifest, size) = self.bundles.manifest(bundle).await?;
-        if let Some(image) = &manifest.image {
+        let layers = manifest.image.as_ref().map(|image| Vec::from_iter(image.layers()));
+        for layer in layers.unwrap_or_default() {
             // Another app's layer would expose its files.
-            if self.bundles.layer_owner(image.layer).await? != manifest.name {
+            if self.bundles.layer_owner(layer).await? != manifest.name {
                 return Err(Failure::new(
                     Code::InvalidManifest,
                     "[image] names a layer of another app",

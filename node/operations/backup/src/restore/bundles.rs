@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use rung_bundle::archive::{Item, visit};
+use rung_bundle::archive::{Item, visit_with_attributes};
 use rung_bundle::writer::Writer;
 use rung_bundle::{ArchiveError, Limits, layer};
 use rung_control_plane::restore::Restore;
@@ -78,7 +78,9 @@ pub(super) async fn repack_all(
         (release.digest, release.size) = (source.digest, source.size);
         let mut layers: Vec<&mut Digest> = Vec::new();
         layers.extend(release.builds.values_mut().flat_map(|build| &mut build.layers));
-        layers.extend(release.manifest.image.as_mut().map(|image| &mut image.layer));
+        if let Some(image) = &mut release.manifest.image {
+            layers.extend(image.more_layers.iter_mut().chain([&mut image.layer]));
+        }
         for layer in layers {
             *layer = fetch(backups, repository, *layer, owner).await?.digest;
         }
@@ -124,9 +126,10 @@ fn repack(archive: &Path, owner: &str, limits: &Limits) -> Result<PathBuf, Failu
     let write = || -> Result<(), Box<dyn std::error::Error>> {
         let mut writer = Writer::layer(BufWriter::new(File::create(&target)?), owner, limits)?;
         let mut buffer = tempfile::tempfile_in(archive.parent().unwrap_or(archive))?;
-        let mut add =
-            |item: Item<'_>| copy(item, &mut writer, &mut buffer).map_err(ArchiveError::Damaged);
-        visit(File::open(archive)?, limits, &mut add)?;
+        let mut add = |item: Item<'_>, attributes| {
+            copy(item, writer.with(attributes), &mut buffer).map_err(ArchiveError::Damaged)
+        };
+        visit_with_attributes(File::open(archive)?, limits, &mut add)?;
         writer.finish()?;
         Ok(())
     };

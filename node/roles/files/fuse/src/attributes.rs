@@ -1,4 +1,4 @@
-//! `chmod`, `chown`, `utimens` and `truncate`.
+//! `chmod`, `utimens` and `truncate`. A `chown` that the kernel permits has no effect.
 
 use std::time::SystemTime;
 
@@ -17,8 +17,6 @@ const ATTEMPTS: usize = 8;
 
 pub(crate) struct Change {
     pub mode: Option<u32>,
-    pub uid: Option<u32>,
-    pub gid: Option<u32>,
     pub size: Option<u64>,
     pub modified: Option<SystemTime>,
     /// The request's handle, if it is open for writing.
@@ -37,10 +35,6 @@ impl Change {
 
 impl Volume {
     pub async fn set_attributes(&self, ino: u64, change: Change) -> Result<()> {
-        let (uid, gid) = self.owner;
-        if change.uid.is_some_and(|new| new != uid) || change.gid.is_some_and(|new| new != gid) {
-            return Err(Errno::EPERM);
-        }
         match (change.size, change.writer) {
             (Some(size), Some(handle)) => {
                 self.change(ino, handle, Operation::Truncate(size)).await?

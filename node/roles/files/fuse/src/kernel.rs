@@ -137,7 +137,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn setattr(
-        &self, _: &Request, ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
+        &self, _: &Request, ino: INodeNo, mode: Option<u32>, _uid: Option<u32>, _gid: Option<u32>,
         size: Option<u64>, _: Option<TimeOrNow>, modified: Option<TimeOrNow>,
         _: Option<SystemTime>, handle: Option<FileHandle>, _: Option<SystemTime>,
         _: Option<SystemTime>, _: Option<SystemTime>, _: Option<BsdFileFlags>, _: bool,
@@ -148,7 +148,7 @@ impl Filesystem for Dispatcher {
             TimeOrNow::Now => SystemTime::now(),
         });
         let writer = handle.map(|it| Handle(it.0)).filter(|it| it.is_writer());
-        let change = Change { mode, uid, gid, size, modified, writer };
+        let change = Change { mode, size, modified, writer };
         serve!(self, reply,
             |volume| volume.set_attributes(ino.0, change).await.and_then(|()| volume.stat(ino.0)),
             |stat| reply_changed(reply, stat));

@@ -73,6 +73,7 @@ pub(crate) fn mount(
     spec: &MountSpec,
     user: (u32, u32),
     node: u32,
+    is_container: bool,
 ) -> Result<Vec<Mounted>, MountError> {
     let (mut connection, mut mounted) = (None, Vec::new());
     for dir in &spec.dirs {
@@ -80,7 +81,8 @@ pub(crate) fn mount(
             let covered = create_path(Path::new(view::APP), dir, user)?;
             let device = File::options().read(true).write(true).open("/dev/fuse");
             let device = device.map_err(Cause::Device)?;
-            mounts::mount_fuse(&device, &path_of(&covered), user).map_err(Cause::Refused)?;
+            mounts::mount_fuse(&device, &path_of(&covered), user, is_container)
+                .map_err(Cause::Refused)?;
             let connection = match &mut connection {
                 Some(connection) => connection,
                 none => none.insert(connect(&spec.socket, node).map_err(Cause::Handover)?),

@@ -31,6 +31,8 @@ pub(super) enum CheckError {
     Listener(ListenerError),
     #[error("{0}; fix the app, or {1}")]
     HomePage(HomePageError, &'static str),
+    #[error("{0}")]
+    Container(String),
     /// It is filling the disk, and is killed at once.
     #[error("{0}")]
     DiskUsage(String),
@@ -95,12 +97,19 @@ impl Check {
     pub async fn run(self) -> Result<(), CheckError> {
         let Self { spec, family, listeners, private_dir, copied_layers, .. } = self;
         if self.inspect {
+            let private_dir = private_dir.clone();
             let usage = move || disk::check(&private_dir, &copied_layers.unwrap_or_default()).err();
             if let Some(problem) = off_thread(usage).await {
                 return Err(CheckError::DiskUsage(problem));
             }
         }
         let Some(address) = self.address else { return Ok(()) };
+        if family.stop_signal.is_some()
+            && let Some(problem) =
+                off_thread(move || crate::container::health_problem(&private_dir)).await
+        {
+            return Err(CheckError::Container(problem));
+        }
         let web = &spec.manifest.web;
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());

@@ -17,6 +17,9 @@ pub struct Index(pub(super) BTreeMap<ByteBuf, Entry>);
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub mode: u32,
+    /// The user and group as a container sees them, unless both are root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<(u16, u16)>,
     /// Seconds and nanoseconds since 1970.
     pub modified: (i64, i64),
     pub content: Content,
@@ -50,6 +53,11 @@ pub fn digest(bytes: &[u8]) -> Digest {
 }
 
 impl Entry {
+    /// The bits of the mode that a copy keeps. Only a directory stays set-group-ID.
+    pub fn permissions(&self) -> u32 {
+        self.mode & if self.content == Content::Directory { 0o3777 } else { 0o1777 }
+    }
+
     pub fn file(&self) -> Option<(u64, &[Digest])> {
         match &self.content {
             Content::File { size, chunks } => Some((*size, chunks)),

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Weak;
 
+use rung_bundle::owners::inner;
 use rung_proto::Digest;
 use serde_bytes::ByteBuf;
 
@@ -143,7 +144,8 @@ impl Scan<'_> {
             self.charge(target)?;
         }
         let modified = (metadata.mtime(), metadata.mtime_nsec());
-        Ok(Some(Entry { mode: metadata.mode() & 0o1777, modified, content }))
+        let owner = Some((inner(metadata.uid()), inner(metadata.gid()))).filter(|it| *it != (0, 0));
+        Ok(Some(Entry { mode: metadata.mode() & 0o3777, owner, modified, content }))
     }
 
     fn file(

@@ -57,8 +57,12 @@ fn a_directory_that_becomes_a_link_is_not_followed() {
 #[test]
 fn an_index_cannot_name_a_path_outside_the_volume() {
     let is_accepted = |path: &str| {
-        let link =
-            Entry { mode: 0, modified: (0, 0), content: Content::Symlink(vec![b'.'].into()) };
+        let link = Entry {
+            mode: 0,
+            owner: None,
+            modified: (0, 0),
+            content: Content::Symlink(vec![b'.'].into()),
+        };
         let entries = ["link", path].map(|it| (it.as_bytes().to_vec().into(), link.clone()));
         Index::decode(&Index(entries.into()).encode()).is_ok()
     };

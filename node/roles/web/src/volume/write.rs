@@ -6,9 +6,10 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
+use rung_bundle::owners::unassigned;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 
 use super::index::{CHUNK_BYTES, Chunk, Content, Entry, Index, digest};
@@ -75,7 +76,7 @@ pub fn chunk(root: &Path, chunk: &Chunk, bytes: &[u8]) -> io::Result<()> {
     File::options().write(true).open(join(root, &chunk.path))?.write_all_at(bytes, chunk.offset)
 }
 
-/// Creates the links, and sets permissions and modification times.
+/// Creates the links, and sets owners, permissions and modification times.
 ///
 /// # Errors
 /// When the disk fails.
@@ -89,11 +90,18 @@ pub fn finish(root: &Path, index: &Index) -> io::Result<()> {
     }
     for (path, entry) in index.0.iter().rev() {
         let (path, (tv_sec, tv_nsec)) = (join(root, path), entry.modified);
+        if let Some((uid, gid)) = entry.owner
+            && let Err(error) = lchown(&path, Some(unassigned(uid)), Some(unassigned(gid)))
+            && !matches!(error.raw_os_error(), Some(libc::EPERM | libc::EINVAL))
+        {
+            // A node that lacks these IDs runs the image as one user anyway.
+            return Err(error);
+        }
         let time = Timespec { tv_sec, tv_nsec };
         let times = Timestamps { last_access: time, last_modification: time };
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         if !matches!(entry.content, Content::Symlink(_)) {
-            fs::set_permissions(path, Permissions::from_mode(entry.mode & 0o1777))?;
+            fs::set_permissions(path, Permissions::from_mode(entry.permissions()))?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@
 
 mod actors;
 mod bench;
+mod containers;
 mod directories;
 mod examples;
 mod limits;

@@ -99,8 +99,8 @@ fn modes_and_times_are_attributes_of_the_object() {
     let object = scene.head("media/d/f");
     let values: Vec<_> = object.attributes.into_values().collect();
     assert_eq!((object.etag, values.join(" ")), (etag, "a/b 33152 7.000000008".to_owned()));
-    chown(&file, Some(0), Some(0)).unwrap();
-    assert_eq!(errno(chown(&file, Some(1), None)), libc::EPERM);
+    chown(&file, Some(1), None).unwrap();
+    assert_eq!(file.metadata().unwrap().uid(), 0);
     assert!(rustix::fs::statvfs(&scene.a).unwrap().f_bavail > 0);
 }
 
