@@ -247,3 +247,21 @@ fn files_outside_a_volume_stop_a_checked_deploy_and_are_adopted_before_the_relea
     deploy(&cluster, volume, &["--adopt", &id]).expect(0);
     assert_eq!(get(&cluster, "/"), 2);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_volume_is_not_added_while_a_node_that_may_have_its_files_is_down() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    let folder = cluster.dir().join("diary");
+    let head = "name='diary'\ndomain='diary.test'\nweb.command='exec python3 app.py'";
+    write_file(&folder, "app.py", APP);
+    write_file(&folder, "data/shipped", "");
+    write_file(&folder, "rung.toml", head);
+    let path = folder.to_str().unwrap();
+    cluster.ctl(&["deploy", path]).expect(0);
+    cluster.kill("n3");
+    eventually("n3 is down", SOON, || cluster.ctl(&["events"]).stdout.contains("n3 is down"));
+    write_file(&folder, "rung.toml", &format!("{head}\nvolume.dirs=['data']"));
+    assert_ne!(cluster.ctl(&["deploy", path]).saying("n3 did not list the files").code, 0);
+    cluster.ctl(&["deploy", path, "--adopt", "none"]).expect(0);
+}

@@ -91,7 +91,7 @@ pub async fn current(
     let adopts = state.format >= UnsavedFiles::FORMAT && dirs.iter().any(is_new);
     let dirs = if adopts { dirs } else { &[] };
     let hosts = |node: NodeId| state.instances_of(app).any(|it| it.node == node);
-    let nodes = state.nodes.keys().filter(|it| view.is_up(**it) && (adopts || hosts(**it)));
+    let nodes = state.nodes.keys().filter(|it| adopts || view.is_up(**it) && hosts(**it));
     let nodes = Vec::from_iter(nodes.copied());
     let scans = join_all(nodes.iter().map(|node| scan_node(host, *node, app, dirs))).await;
     let mut reports = Vec::new();
@@ -100,7 +100,7 @@ pub async fn current(
             let what = format!("{} did not list the files of {app}", state.node_name(node));
             return Err(Failure::new(Code::Unreachable, what)
                 .because("the new volume may need them")
-                .next("try again, or deploy with --adopt none"));
+                .next("start or remove that node and try again, or deploy with --adopt none"));
         }
         let published = || view.soft.get(&node).map(|soft| soft.unsaved.clone());
         reports.extend(scan.or_else(published).into_iter().flatten().filter(|it| it.app == app));
