@@ -73,14 +73,16 @@ fn is_image(spec: &ExecSpec) -> bool {
     spec.view.as_ref().is_some_and(|view| view.image)
 }
 
+fn missing_shell() -> i32 {
+    eprintln!(
+        "rung: the command uses shell syntax, but the image has no /bin/sh; use a program \
+         with plain arguments, or add a shell to the image"
+    );
+    NOT_FOUND
+}
+
 fn exec_without_shell(spec: &ExecSpec) -> i32 {
-    let Some(argv) = shell_words::split(&spec.command) else {
-        eprintln!(
-            "rung: the command uses shell syntax, but the image has no /bin/sh; use a program \
-             with plain arguments, or add a shell to the image"
-        );
-        return NOT_FOUND;
-    };
+    let Some(argv) = shell_words::split(&spec.command) else { return missing_shell() };
     exec(spec, &argv.iter().map(String::as_str).collect::<Vec<_>>(), Stdio::null())
 }
 
@@ -98,6 +100,12 @@ fn exec(spec: &ExecSpec, argv: &[&str], stdin: Stdio) -> i32 {
 
 /// Logs the error, and returns the exit status for it.
 pub(crate) fn not_started(spec: &ExecSpec, command: &Command, error: &io::Error) -> i32 {
+    if spec.program.is_none()
+        && command.get_program() == "/bin/sh"
+        && !Path::new("/bin/sh").exists()
+    {
+        return missing_shell();
+    }
     let program = &*command.get_program().to_string_lossy();
     // A directory of PATH that the user may not read turns "not found" into "denied".
     let is_missing = match error.kind() {
