@@ -46,7 +46,7 @@ async fn deploy_app(
     describe(screen, &packed);
     if let Some(build) = &packed.manifest.build {
         show_build_plan(screen, &selected, build)?;
-        deploy_env::check_public(screen, client, folder, &packed.manifest, Some(&set)).await?;
+        deploy_env::check_public(screen, client, folder, &packed.manifest, &set).await?;
     }
     let bundle = upload(screen, client, file, packed.bytes).await?;
     let set = deploy_env::complete(screen, client, &packed.manifest, set).await?;

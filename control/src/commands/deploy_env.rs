@@ -72,7 +72,7 @@ pub async fn check_public(
     client: &Client,
     folder: &Path,
     manifest: &Manifest,
-    set: Option<&Variables>,
+    set: &Variables,
 ) -> Result<(), Failure> {
     let mode = manifest.release.as_ref().and_then(|task| task.check);
     if mode == Some(false) || !folder.join("package.json").is_file() {
@@ -84,7 +84,7 @@ pub async fn check_public(
         !(manifest.env.contains_key(name)
             || manifest.env_refs.contains_key(name)
             || manifest.env_random.contains_key(name)
-            || set.is_some_and(|set| set.contains_key(name))
+            || set.contains_key(name)
             || command.contains(&format!("{name}=")))
     });
     if !names.is_empty() {

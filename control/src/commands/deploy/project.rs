@@ -41,7 +41,7 @@ struct App {
 }
 
 pub fn parse(bytes: &[u8], is_image: bool) -> Result<Manifest, ManifestError> {
-    match is_image {
+    match is_image || rung_image::Template::applies_to(bytes) {
         true => rung_image::Template::read(bytes).map(|template| template.manifest),
         false => manifest::read_manifest(bytes),
     }
@@ -57,8 +57,7 @@ pub async fn run(
     let (mut set, mut apps) = (set.unwrap_or_default(), Vec::<App>::new());
     for path in paths {
         let text = variant::select(&path, &arguments.variant, arguments.image.is_some())?.rung_toml;
-        let is_image = arguments.image.is_some() || rung_image::Template::applies_to(&text);
-        let manifest = parse(&text, is_image).map_err(Failure::from)?;
+        let manifest = parse(&text, arguments.image.is_some()).map_err(Failure::from)?;
         let mut stored = Vec::<String>::new();
         if !shared.is_empty() || !manifest.env_required.is_empty() {
             stored
@@ -88,6 +87,8 @@ pub async fn run(
             exit => return Ok(exit),
         }
     }
+    // After a dry run, an app of a partly deployed project still lacks the secrets.
+    let pending = pending.filter(|_| !arguments.options.dry_run);
     if let Some(path) = pending.filter(|it| it.exists() && std::fs::remove_file(it).is_err()) {
         screen.note(&format!("warning: delete {}, which holds secrets", path.display()));
     }

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use rung_bundle::build::{Folder, Source};
-use rung_bundle::manifest::{FILE_NAME, read_manifest};
+use rung_bundle::manifest::FILE_NAME;
 use rung_bundle::{Manifest, ManifestError};
-use rung_image::Template;
 use rung_proto::{Code, Failure};
 use toml::{Table, Value};
 
@@ -47,10 +46,7 @@ pub fn select(path: &Path, variant: &Variant, is_image: bool) -> Result<Selected
     } else {
         (path, rung_bundle::pack::manifest_file(path)?)
     };
-    let parse = |bytes: &[u8]| match is_image || Template::applies_to(bytes) {
-        true => Template::read(bytes).map(|template| template.manifest),
-        false => read_manifest(bytes),
-    };
+    let parse = |bytes: &[u8]| super::project::parse(bytes, is_image);
     let original = parse(&rung_toml).map_err(|error| invalid(path, error))?;
     let mut notes = Vec::new();
     if variant.name.is_some() || variant.expires.is_some() {
@@ -186,7 +182,9 @@ mod tests {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         let (name, expires) = (Some(name.to_owned()), Some("7d".to_owned()));
         let variant = Variant { name, domain: list(domains), service: list(services), expires };
-        Ok(read_manifest(&select(folder.path(), &variant, false)?.rung_toml)?)
+        Ok(rung_bundle::manifest::read_manifest(
+            &select(folder.path(), &variant, false)?.rung_toml,
+        )?)
     }
 
     #[test]
