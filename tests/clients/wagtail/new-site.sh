@@ -6,7 +6,7 @@ set -euo pipefail
 printf '%s\n' gunicorn 'psycopg[binary]' dj-database-url 'django-storages[s3]' >>requirements.txt
 cp "$(dirname "$0")/local.py" mysite/settings/
 echo "SECRET_KEY=only-for-tests-$RANDOM" >.env
-"$1" init --name site --domain site.test
+"$1" init --source --name site --domain site.test
 sed -i 's|^\[web\]$|&\ninstances = 2\nhealth = "/admin/login/"|' rung.toml
 files='domain = "files.site.test"\npublic = ["images/", "original_images/", "avatar_images/"]'
 sed -i "s|^\[files\]\$|&\n$files|" rung.toml
