@@ -108,11 +108,11 @@ pub const EXPLAINED: &[(Code, &str)] = &[
         Code::TokenInvalid,
         "The token is not valid for this cluster. It is incomplete, was revoked, or belongs to \
          another cluster. Create a new join token with `ctl token create`, or a new operator \
-         token with `ctl operator add`, on a node of the cluster.",
+         token with `ctl operator create`, on a node of the cluster.",
     ),
     (
         Code::TokenExpired,
-        "The token has expired. Create a new one with `ctl token create` or `ctl operator add`, \
+        "The token has expired. Create a new one with `ctl token create` or `ctl operator create`, \
          with a longer --ttl if necessary, and check that the clocks of both machines agree.",
     ),
     (
@@ -129,7 +129,7 @@ pub const EXPLAINED: &[(Code, &str)] = &[
     (
         Code::NameTaken,
         "Another node in the cluster has this name. Start the new node with a different --name. \
-         If the old node is permanently gone, remove it with `ctl node remove`.",
+         If the old node is permanently gone, remove it with `ctl node rm`.",
     ),
     (
         Code::ClockSkew,

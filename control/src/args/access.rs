@@ -13,14 +13,15 @@ use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
 pub enum OperatorCommand {
-    /// Add an operator and print its token; it is shown only once
+    /// Create an operator and print its token; it is shown only once
     #[command(after_help = "Roles:\n  \
         viewer    reads status and logs, but no secrets or stored data\n  \
         deployer  deploys and operates the named apps, including their secrets and data\n  \
         admin     does everything that does not need a path on a node\n\n\
         Examples:\n  \
-        ctl operator add ada --role admin\n  \
-        ctl operator add ci --role deployer --app shop --domain shop.example.org")]
+        ctl operator create ada --role admin\n  \
+        ctl operator create ci --role deployer --app shop --domain shop.example.org")]
+    #[command(name = "create", alias = "add")]
     Add(AddOperatorArguments),
     /// List operators
     #[command(after_help = "Example:\n  ctl operator ls")]
@@ -80,7 +81,7 @@ pub struct LoginArguments {
     /// Name of the context [default: the cluster's name]
     #[arg(long)]
     pub name: Option<String>,
-    /// File with the token from `ctl operator add`
+    /// File with the token from `ctl operator create`
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }

@@ -32,7 +32,8 @@ pub enum EnvCommand {
         options: ChangeOptions,
     },
     /// Remove environment variables and restart the app's processes one at a time
-    #[command(after_help = "Example:\n  ctl env unset photos LOG")]
+    #[command(after_help = "Example:\n  ctl env rm photos LOG")]
+    #[command(name = "rm", alias = "unset")]
     Unset {
         /// App name
         app: String,

@@ -81,10 +81,11 @@ pub enum CacheCommand {
     },
     /// Delete all keys in an app's cache
     #[command(
-        after_help = "This flushes the cache that serves the connected node's data center.\n\n\
+        after_help = "This purges the cache that serves the connected node's data center.\n\n\
         Example:\n  \
-        ctl cache flush photos"
+        ctl cache purge photos"
     )]
+    #[command(name = "purge", alias = "flush")]
     Flush {
         /// App name
         app: String,

@@ -44,8 +44,9 @@ pub enum NodeCommand {
         after_help = "If the node is still running, drain it first. A removal that leaves a store without\n\
         a majority of its replicas needs --accept-data-loss --confirm-fenced.\n\n\
         Example:\n  \
-        ctl node remove n2"
+        ctl node rm n2"
     )]
+    #[command(name = "rm", alias = "remove")]
     Remove {
         /// Node name
         node: String,
@@ -101,7 +102,8 @@ pub enum TokenCommand {
     #[command(after_help = "Example:\n  ctl token ls")]
     Ls,
     /// Revoke a token
-    #[command(after_help = "Example:\n  ctl token revoke 3fa29c01")]
+    #[command(after_help = "Example:\n  ctl token rm 3fa29c01")]
+    #[command(name = "rm", alias = "revoke")]
     Revoke {
         /// Token ID, as shown by `ctl token ls`
         id: String,

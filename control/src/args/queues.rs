@@ -40,9 +40,10 @@ pub enum QueueCommand {
         after_help = "Apps declare the queues that they use, usually at startup, which creates them\n\
         again.\n\n\
         Examples:\n  \
-        ctl queue delete photos/old --if-empty\n  \
-        ctl queue delete photos/old"
+        ctl queue rm photos/old --if-empty\n  \
+        ctl queue rm photos/old"
     )]
+    #[command(name = "rm", alias = "delete")]
     Delete {
         /// APP/QUEUE, or just QUEUE if only one app has a queue of that name
         queue: String,

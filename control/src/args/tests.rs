@@ -85,3 +85,23 @@ fn a_url_is_refused_where_a_path_is_expected() {
         assert_eq!(check(line), Ok(()), "{line}");
     }
 }
+
+#[test]
+fn each_idea_has_one_verb_and_old_spellings_are_hidden_aliases() {
+    each(&Arguments::command(), &mut |command| {
+        let synonyms = ["remove", "delete", "revoke", "unset", "flush", "list"];
+        assert!(!synonyms.contains(&command.get_name()), "{}", command.get_name());
+        assert_eq!(command.get_visible_aliases().count(), 0, "{}", command.get_name());
+    });
+    let parse = |line: &str| format!("{:?}", Arguments::try_parse_from(line.split(' ')).unwrap());
+    for (line, old, new) in [
+        ("ctl node VERB n2", "remove", "rm"),
+        ("ctl queue VERB shop/jobs --if-empty", "delete", "rm"),
+        ("ctl token VERB 3fa29c01", "revoke", "rm"),
+        ("ctl env VERB shop LOG", "unset", "rm"),
+        ("ctl cache VERB shop", "flush", "purge"),
+        ("ctl operator VERB ci --role admin", "add", "create"),
+    ] {
+        assert_eq!(parse(&line.replace("VERB", old)), parse(&line.replace("VERB", new)));
+    }
+}

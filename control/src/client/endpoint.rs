@@ -40,7 +40,7 @@ pub fn sha256(bytes: &[u8]) -> Digest {
 
 pub fn parse_token(text: &str) -> Result<OperatorToken, Failure> {
     let invalid = Failure::new(Code::TokenInvalid, "this is not an operator token")
-        .next("use the token that `ctl operator add` printed");
+        .next("use the token that `ctl operator create` printed");
     match text.trim() {
         "" => Err(invalid.because("it is empty")),
         text => text.parse().map_err(|error| invalid.because(error)),

@@ -33,7 +33,7 @@ pub async fn complete(
         if !names.is_empty() {
             screen.note(&format!(
                 "warning: --env-file {problem}. To undo that, remove them from the file and run \
-                 `ctl env unset {} {}`",
+                 `ctl env rm {} {}`",
                 manifest.name,
                 names.join(" ")
             ));

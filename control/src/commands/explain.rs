@@ -196,7 +196,7 @@ fn node_prose(status: &Status, node: &Node) -> String {
         NodeState::Down => format!(
             "{name} is not responding. After a grace period, its roles and instances move to \
              other nodes. It rejoins when it restarts. If it is permanently gone, run \
-             `ctl node remove {name}`. "
+             `ctl node rm {name}`. "
         ),
         NodeState::Left => format!("{name} was shut down gracefully. "),
     };

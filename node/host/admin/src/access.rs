@@ -54,7 +54,7 @@ impl Right<'_> {
         };
         Err(Failure::new(Code::Forbidden, format!("this request needs the role {needed}"))
             .because(format!("the operator {} has the role {role}{of}", operator.name))
-            .next("request a token with that role from an admin (`ctl operator add`)"))
+            .next("request a token with that role from an admin (`ctl operator create`)"))
     }
 }
 

@@ -54,7 +54,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
                 Severity::Problem,
                 "nodes",
                 format!("{name} is {word}"),
-                "start it, or run `ctl node remove` if it is permanently lost",
+                "start it, or run `ctl node rm` if it is permanently lost",
             ));
         }
         let Some(soft) = view.soft.get(&record.id) else { continue };

@@ -54,7 +54,7 @@ impl Attempt<'_> {
             )
             .because(format!("{} joined as {}", node.name, other.id))
             .next(format!(
-                "choose another --name, or run `ctl node remove {}` if that machine is permanently \
+                "choose another --name, or run `ctl node rm {}` if that machine is permanently \
                  lost",
                 node.name
             )));

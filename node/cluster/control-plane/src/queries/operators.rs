@@ -15,7 +15,7 @@ impl State {
     /// # Errors
     /// When the token is unknown, revoked or expired.
     pub fn authenticate(&self, token_hash: Digest, now_ms: u64) -> Result<&Operator, Failure> {
-        let next = "request a new token from an admin (`ctl operator add`)";
+        let next = "request a new token from an admin (`ctl operator create`)";
         // Comparing hashes in variable time reveals nothing about a secret.
         match self.operators.values().find(|operator| operator.token_hash == token_hash) {
             None => {

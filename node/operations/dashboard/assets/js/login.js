@@ -15,7 +15,7 @@ const tokenForm = () => h("form.stack", { onsubmit },
   h("label.field", "Operator token",
     h("input", { name: "token", type: "password", required: true, autofocus: true, autocomplete: "current-password", placeholder: "rungop1.…" })),
   h("button.button.primary", "Sign in"),
-  h("p.muted", prose("An admin creates a token with `ctl operator add NAME --role viewer`.")));
+  h("p.muted", prose("An admin creates a token with `ctl operator create NAME --role viewer`.")));
 
 export function loginPage() {
   const { method, failure } = session;
