@@ -9,6 +9,7 @@ mod layout;
 mod load;
 mod manifest;
 mod mounts;
+mod scripts;
 mod select;
 mod service;
 mod stores;

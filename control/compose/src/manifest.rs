@@ -11,7 +11,7 @@ use crate::text::{
     MARK, entries, groups, is, is_within, join, quote, reference, references, string, strings,
     to_name,
 };
-use crate::{Error, Translation, invalid, mounts, variables};
+use crate::{Error, Translation, invalid, mounts, scripts, variables};
 
 /// The keys of a service that are translated, or that state what Rung does anyway.
 const HONORED: &str = r"^(x-.*|image|build\.(context|dockerfile|target|args)|command|entrypoint|environment|env_file|extends|profiles|ports|expose|volumes|depends_on|restart|init|user|working_dir|healthcheck|stop_signal|stop_grace_period|container_name|scale|cpus|mem_limit|deploy\.(replicas|resources\.limits\.(cpus|memory)))$";
@@ -329,6 +329,8 @@ fn report_keys(app: &App, service: &Service, out: &mut Translation) {
 
 /// Without a Compose file for production, the stores and other processes are not declared.
 fn add_detected(layout: &Layout, manifest: &mut Table, out: &mut Translation) {
+    let schedules = scripts::schedules(layout.source);
+    out.list("rung.toml", "add a [cron.NAME] for each job that the app needs from", schedules);
     if layout.apps[0].is_from_source {
         return;
     }
@@ -348,6 +350,8 @@ fn add_detected(layout: &Layout, manifest: &mut Table, out: &mut Translation) {
     if (manifest.contains_key("db") || migration.is_some()) && layout.apps[0].tasks.is_empty() {
         let example = migration.map(|it| format!(", such as {it}")).unwrap_or_default();
         out.note("rung.toml", format!("unless the image migrates its database when it starts, set [release] command{example}"));
+        let commands = scripts::documented_commands(layout.source, &layout.apps[0].first().name);
+        out.list("rung.toml", "for [release] command or `ctl run`, the guide has", commands);
     }
 }
 

@@ -11,7 +11,7 @@ pub const PRODUCTION: &str = r"(^|[/._-])(prod|production)($|[/._-])|[._-]deploy
 const OTHER_PURPOSE: &str = r"(^|[/._-])(tests?|testing|ci|e2e|docs|staging|override)[/._-]";
 
 /// The entries of the top directory, and two levels of the usual directories for deployment.
-fn paths(source: &dyn Source) -> Vec<String> {
+pub fn paths(source: &dyn Source) -> Vec<String> {
     let list = |it: &String| source.list(it).iter().map(|name| join(it, name)).collect::<Vec<_>>();
     let top = source.list("");
     let usual = r"^(\.?docker|(docker-)?compose|deploy(ments?)?|contrib|infra|ops)$";

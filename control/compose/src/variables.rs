@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_bundle::check_variable;
 use toml::{Table, Value, toml};
 
-use crate::Translation;
 use crate::interpolate::Variables;
 use crate::layout::{App, Layout};
 use crate::stores::{STORES, part_of};
 use crate::text::{MARK, is, reference, references, show, to_name, url};
+use crate::{Translation, scripts};
 
 /// Variables that stand for the site's domain.
 pub const DOMAIN_NAMES: [&str; 2] = ["DOMAIN", "DOMAIN_NAME"];
@@ -230,8 +230,10 @@ pub fn complete(layout: &Layout, manifest: &Table, env: &mut Table) {
         };
         env.entry(name).or_insert(value);
     }
-    let stage = layout.apps[0].first().stage.iter();
-    for name in stage.flat_map(|it| it.env.keys()).filter(|it| is(SIGNING_KEY, it)) {
+    let main = layout.apps[0].first();
+    let mut names = scripts::start_variables(layout.source, main);
+    names.extend(main.stage.iter().flat_map(|it| it.env.keys().cloned()));
+    for name in names.into_iter().filter(|it| is(SIGNING_KEY, it)) {
         env.entry(name).or_insert(toml! { random = 64 }.into());
     }
 }

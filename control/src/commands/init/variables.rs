@@ -35,7 +35,7 @@ pub fn apply(project: &Project, config: &mut Config) {
     );
     let assigned = r"(?:\.secret_key|\[`SECRET_KEY`\]|^ *SECRET_KEY) *= *[\w.]+[(\[]`([A-Z_]+)`";
     let assigned = project.search(config.language, assigned);
-    let credential = Pattern::new("(KEY|SECRET|TOKEN|PASSWORD|URI)$");
+    let credential = Pattern::new("(KEY|SECRET|TOKEN|PASSWORD|URI|_USER|_USERNAME)$");
     let domain = config.domain.clone();
     let scheme = config.database_scheme.map(|scheme| ("scheme", scheme));
     if scheme.is_some() {
@@ -92,7 +92,7 @@ pub fn apply(project: &Project, config: &mut Config) {
         config.refer("RQ_REDIS_URL", "REDIS_URL", None);
     }
     if !unset.is_empty() {
-        let names = super::some_of(&unset);
+        let names = unset.join(", ");
         config.note(format!(
             "The app reads {names}. Pass those that it needs with `ctl deploy --env-file`."
         ));
