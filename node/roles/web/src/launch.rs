@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_bundle::owners::Ownership;
 use rung_cgroups::Owner;
 use rung_proto::InstanceId;
@@ -30,6 +31,8 @@ use crate::role::Shared;
 use crate::view::{self, Means, View};
 use crate::{container, folders, packages, warnings};
 
+/// An image has dozens of layers, whose threads would starve the node if all ran at once.
+const MAX_UNPACKING: usize = 2;
 /// How long the test command of a release may take.
 const TEST: Duration = Duration::from_secs(120);
 /// How long the pipes of a process that is gone are read on. A process that
@@ -84,8 +87,8 @@ pub(crate) async fn prepare(
         Some((uid, _)) if shared.is_container(spec) => Ownership::Mapped(uid),
         owner => Ownership::Single(owner),
     };
-    let layers = spec.layers.iter().map(|layer| shared.releases.ready(*layer, owner));
-    join_all(layers).await.into_iter().collect()
+    let layers = Vec::from_iter(spec.layers.iter().map(|it| shared.releases.ready(*it, owner)));
+    stream::iter(layers).buffered(MAX_UNPACKING).try_collect().await
 }
 
 impl Launch {

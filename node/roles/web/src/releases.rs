@@ -11,6 +11,8 @@ use std::time::Instant;
 use rung_bundle::Store;
 use rung_bundle::owners::Ownership;
 use rung_proto::Digest;
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::JoinError;
 
 use crate::Fetch;
 
@@ -18,6 +20,9 @@ use crate::Fetch;
 const VERIFICATION_VALIDITY: u32 = 20;
 /// Marks the directory of a layer that was unpacked for a container.
 const MAPPED: &str = ".ids";
+
+/// The exclusive right to change a bundle's directory.
+type Turn = OwnedMutexGuard<Use>;
 
 #[derive(Default)]
 struct Use {
@@ -47,8 +52,7 @@ impl Releases {
         owner: impl Into<Ownership>,
     ) -> Result<PathBuf, String> {
         let owner: Ownership = owner.into();
-        let turn = self.turn(digest);
-        let mut usage = turn.lock().await;
+        let mut usage = self.turn(digest).lock_owned().await;
         let started = *usage.requested.insert(Instant::now());
         let valid_until = || Some(started + started.elapsed() * VERIFICATION_VALIDITY);
         let suffix = if matches!(owner, Ownership::Mapped(_)) { MAPPED } else { "" };
@@ -60,13 +64,13 @@ impl Releases {
                     .is_none_or(|(uid, gid)| (found.uid(), found.gid()) == (uid, gid)) =>
             {
                 if usage.verified_until < Some(started) {
-                    self.verify(digest, &target, owner).await?;
+                    usage = self.verify(usage, digest, &target, owner).await?;
                     usage.verified_until = valid_until();
                 }
                 return Ok(target);
             }
             // Its app had another user, in another life of this node.
-            Ok(_) => remove(target.clone()).await?,
+            Ok(_) => usage = remove(usage, target.clone()).await?,
             Err(_) => {}
         }
         if !self.store.has(digest) {
@@ -76,32 +80,39 @@ impl Releases {
                 .map_err(|why| format!("the bundle {digest} could not be fetched: {why}"))?;
         }
         let (store, path) = (self.store.clone(), target.clone());
-        tokio::task::spawn_blocking(move || store.unpack(digest, &path, owner))
+        let (mut usage, unpacked) = on_disk(usage, move || store.unpack(digest, &path, owner))
             .await
-            .map_err(|error| format!("unpacking the bundle was interrupted: {error}"))?
-            .map_err(|error| format!("the bundle {digest} could not be unpacked: {error}"))?;
+            .map_err(|error| format!("unpacking the bundle was interrupted: {error}"))?;
+        unpacked.map_err(|error| format!("the bundle {digest} could not be unpacked: {error}"))?;
         usage.verified_until = valid_until();
         Ok(target)
     }
 
     /// Repairs an unpacked release from its bundle. If no node has that, the files are the last copy
     /// and are used as they are.
-    async fn verify(&self, digest: Digest, target: &Path, owner: Ownership) -> Result<(), String> {
+    async fn verify(
+        &self,
+        turn: Turn,
+        digest: Digest,
+        target: &Path,
+        owner: Ownership,
+    ) -> Result<Turn, String> {
         if !self.store.has(digest)
             && let Err(why) = (self.fetch)(digest).await
         {
             tracing::warn!(%digest, why, "a release cannot be verified without its bundle");
-            return Ok(());
+            return Ok(turn);
         }
         let (store, target) = (self.store.clone(), target.to_owned());
-        let paths = tokio::task::spawn_blocking(move || store.repair(digest, &target, owner))
+        let (turn, paths) = on_disk(turn, move || store.repair(digest, &target, owner))
             .await
-            .map_err(|error| format!("verifying the release was interrupted: {error}"))?
+            .map_err(|error| format!("verifying the release was interrupted: {error}"))?;
+        let paths = paths
             .map_err(|error| format!("the release {digest} could not be verified: {error}"))?;
         if let Some(first) = paths.first() {
             tracing::error!(%digest, first, files = paths.len(), "repaired a damaged release");
         }
-        Ok(())
+        Ok(turn)
     }
 
     pub fn store(&self) -> Store {
@@ -141,8 +152,41 @@ impl Releases {
     }
 }
 
-async fn remove(release: PathBuf) -> Result<(), String> {
-    let removed = tokio::task::spawn_blocking(move || fs::remove_dir_all(release)).await;
-    let removed = removed.unwrap_or_else(|error| Err(io::Error::other(error)));
+async fn remove(turn: Turn, release: PathBuf) -> Result<Turn, String> {
+    let removed = on_disk(turn, move || fs::remove_dir_all(release)).await;
+    let removed = removed.map_err(io::Error::other).and_then(|(turn, it)| it.map(|()| turn));
     removed.map_err(|error| format!("an old copy of the release could not be removed: {error}"))
+}
+
+/// The thread holds the turn, because it continues if the caller is canceled.
+async fn on_disk<T: Send + 'static>(
+    turn: Turn,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<(Turn, T), JoinError> {
+    tokio::task::spawn_blocking(move || (turn, work())).await
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use rung_bundle::{Limits, pack_to_vec};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_canceled_start_does_not_fail_the_next_one() {
+        let [app, bundles, unpacked] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        fs::write(app.path().join("rung.toml"), "name = 'a'\n[worker.w]\ncommand = 'true'")
+            .unwrap();
+        (0..500).for_each(|name| fs::write(app.path().join(name.to_string()), "x").unwrap());
+        let store = Store::open(bundles.path(), Limits::default()).unwrap();
+        let digest = store.put(&pack_to_vec(app.path(), store.limits()).unwrap().1).unwrap();
+        let fetch: Fetch = Arc::new(|_| unreachable!("the store has the bundle"));
+        let releases = Releases::open(unpacked.path().to_owned(), store, fetch).unwrap();
+
+        drop(releases.ready(digest, Ownership::Single(None)).now_or_never());
+        let release = releases.ready(digest, Ownership::Single(None)).await.unwrap();
+        assert_eq!(fs::read_dir(release).unwrap().count(), 501);
+        assert_eq!(fs::read_dir(unpacked.path()).unwrap().count(), 1);
+    }
 }
