@@ -119,11 +119,14 @@ pub(crate) fn mark(private: &Path, spec: &InstanceSpec, healthy_ms: u64) {
 /// Retains or removes the folders of a process that is gone.
 pub(crate) fn retire(private: &Path) {
     if let Some(files) = InstanceFiles::open(private.to_owned()) {
-        let scan = files.scan(FULL_SCAN);
+        let (scan, aside) = (files.scan(FULL_SCAN), private.with_file_name(files.name()));
         if (!scan.paths.is_empty() || scan.visited >= FULL_SCAN)
             && let Err(error) = retain(files)
         {
-            tracing::error!(path = %private.display(), %error, "cannot retain an app's files");
+            // The instance's next start would replace them. The node's next start tries again.
+            let path = if fs::rename(private, &aside).is_ok() { &aside } else { private };
+            tracing::error!(path = %path.display(), %error, "cannot retain an app's files");
+            return;
         }
     }
     folders::remove(private);
@@ -181,5 +184,21 @@ mod tests {
         assert!(path("new/link").is_symlink() && path("new/shipped").exists());
         stopped(dir.path())[0].evict();
         assert!(matches!(adopt("a", "data"), Err(AdoptError::Missing(_))));
+    }
+
+    #[test]
+    fn files_that_cannot_be_retained_are_not_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let private = dir.path().join("run/1");
+        fs::create_dir_all(private.join("app")).unwrap();
+        fs::write(private.join("app/photo.jpg"), "x").unwrap();
+        let record = Record { app: "a".into(), name: "a.1".into(), is_image: false, healthy_ms: 0 };
+        fs::write(private.join(RECORD), serde_json::to_vec(&record).unwrap()).unwrap();
+        retire(&private);
+        assert!(!private.exists());
+
+        fs::create_dir(dir.path().join("retained")).unwrap();
+        retire(&dir.path().join("run/a.1"));
+        assert!(dir.path().join("retained/a.1/app/photo.jpg").exists());
     }
 }
