@@ -38,7 +38,13 @@ pub async fn run(
         Some(shard) => shard.archive.as_ref().map(|archive| &archive.dir),
     };
     let options = || ChangeOptions { dry_run: false, if_index: None, patience };
-    let next = format!("{database}-next");
+    // An existing database may be left from an interrupted move, but it may also be the user's.
+    let (mut next, mut number) = (format!("{database}-next"), 1);
+    while status.db.iter().any(|shard| shard.database == next) {
+        screen.note(&format!("{next} exists; if an interrupted move left it, `ctl db rm` it"));
+        number += 1;
+        next = format!("{database}-next-{number}");
+    }
     let create = Change::CreateDatabaseOn { name: next.clone(), engine: Engine::Postgres };
     mutation::run(screen, client, create, &options()).await?;
     // The rows are loaded through a local server, and the first one may be on another node.

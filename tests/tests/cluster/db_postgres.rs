@@ -411,8 +411,13 @@ fn a_move_that_was_cut_off_and_cleaned_up_after_loses_no_row() {
     ask.arg(format!("http://node/api/v1/databases/{DATABASE}/move"));
     run(&mut ask, PATIENCE).expect(0).saying("paused_ms");
     cluster.ctl(&["db", "rm", &next, "--without-backup"]).expect(0);
+    // The name now belongs to an unrelated database.
+    cluster.create_database_on("postgres", &next, 2);
+    let unrelated = cluster.url(&home, &next);
+    psql(&unrelated, "CREATE TABLE own AS SELECT 8").expect(0);
     cluster.ctl(&["db", "move-engine", DATABASE, "--to", "postgres"]).expect(0);
     assert_eq!(psql(&url, "SELECT n FROM item").expect(0).stdout, "7\n");
+    assert_eq!(psql(&unrelated, "TABLE own").expect(0).stdout, "8\n");
 }
 
 #[test]
