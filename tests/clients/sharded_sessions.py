@@ -121,6 +121,29 @@ async def with_asyncpg(settings):
     await connection.close()
 
 
+async def deadlock(other):
+    """Two transactions lock two rows in opposite orders. Prints the error of the victim."""
+    lock = "UPDATE notes SET at = at WHERE t = $1"
+
+    async def finish(connection, key):
+        try:
+            await connection.execute(lock, key)
+        except asyncpg.PostgresError as error:
+            print(other, error.sqlstate)
+        await connection.close()
+
+    first, second = [await asyncpg.connect(URL) for _ in range(2)]
+    for connection, key in ((first, 1), (second, other)):
+        await connection.execute("BEGIN")
+        await connection.execute(lock, key)
+    await asyncio.gather(finish(first, other), finish(second, 1))
+
+
+if STEP == "deadlock":
+    # One key of each other partition, so that some are on another server.
+    for key in (2, 3, 6):
+        asyncio.run(deadlock(key))
+    sys.exit()
 admin = psycopg.connect(URL, autocommit=True)
 if STEP != "run":
     admin.execute(SCHEMA if STEP == "create" else DISTRIBUTE)

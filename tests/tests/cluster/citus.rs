@@ -128,7 +128,9 @@ fn related_tables_are_sharded_and_survive_a_failover() {
         "120"
     );
     for shard in [0, 2] {
-        ctl(&cluster, &format!("promote n2 --database shop --shard {shard}")).expect(0);
+        // The first promotion can make the scheduler move the other primary.
+        let promote = format!("promote n2 --database shop --shard {shard}");
+        eventually("no other handover is running", SOON, || ctl(&cluster, &promote).code == 0);
     }
     eventually("n2 can be lost", SOON, || ctl(&cluster, "can-lose n2").code == 0);
     query(&url, "INSERT INTO orders (customer_id) SELECT id FROM customers");

@@ -28,10 +28,12 @@ fn batches_settings_and_errors_are_those_of_one_server() {
         run(client("sharded_sessions.py").args([&url, name]), TIMEOUT).expect(0).stdout
     };
     step("create");
-    let expected = step("run");
+    let (expected, deadlocks) = (step("run"), step("deadlock"));
     ctl(&["shard", "enable", "shop"]);
     step("distribute");
     ctl(&["shard", "split", "shop"]);
+    assert_eq!(step("deadlock"), deadlocks);
+    assert!(!fs::read_to_string(cluster.log("n1")).unwrap().contains("ERROR:"));
     for pool in ["", "pool = 'transaction'\npool_size = 1"] {
         deploy(pool);
         let actual = step("run");

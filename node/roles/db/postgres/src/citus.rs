@@ -72,9 +72,11 @@ pub fn add_settings(settings: &mut BTreeMap<String, String>, version: &str) {
 /// The fixed part of the configuration. Blocks.
 pub(crate) fn configuration(major: u32) -> String {
     let others = if has_module(major, "pg_stat_statements") { ",pg_stat_statements" } else { "" };
+    // Citus turns the cancellation of a deadlock's victim into `40P01` only if the error is logged.
     let mut text = format!(
         "shared_preload_libraries = 'citus{others}'\n\
          wal_level = logical\n\
+         log_min_messages = error\n\
          citus.local_hostname = '/proc/self/cwd/../run'\n\
          citus.node_conninfo = 'sslmode=disable'\n\
          citus.enable_statistics_collection = off\n\

@@ -36,6 +36,11 @@ const POLL: Duration = Duration::from_secs(1);
 /// A server that has crashed has ended by then, or its sessions have.
 const CRASHES: Duration = Duration::from_millis(200);
 
+/// Whether a line of the server's log belongs to the previous message.
+fn is_continued(line: &str) -> bool {
+    line.is_empty() || line.starts_with('\t')
+}
+
 /// What a server says each time that it is asked whether it is ready.
 const NOISE: [&str; 5] = [
     "the database system is starting up",
@@ -156,9 +161,15 @@ impl Running {
         let (heard, database) = (last.clone(), database.to_owned());
         let (refused, refusals) = watch::channel(0);
         let (redone, redo_end) = watch::channel(None);
+        let mut is_client_error = false;
         let log = move |line: &str| {
             // The log closes, and drops them, when the last process of the server exits.
             let _groups = &groups;
+            // Only Citus servers log the errors of statements, which may contain the app's data.
+            is_client_error = line.starts_with("ERROR:") || is_client_error && is_continued(line);
+            if is_client_error {
+                return;
+            }
             if let Some(rest) = line.strip_prefix("LOG:  redo done at ") {
                 redone.send_replace(rest.split(' ').next().map(str::to_owned));
             }
