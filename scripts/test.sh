@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Builds Rung and runs the tests and lints. See docs/how-to/run-the-tests.md.
+# Builds Rung and runs its tests. See docs/how-to/run-the-tests.md.
 #
-#   scripts/test.sh                  the default tier, with fixed seeds
-#   scripts/test.sh clusters         only its multi-process tests and the journey
-#   scripts/test.sh citus            the tests that need the Citus extension, which must be installed
-#   scripts/test.sh long [PATTERN]   all other tests, or the jobs that match, with larger sizes and a random seed
-#   scripts/test.sh server [PART...] the Debian package on emulated servers, as root
+#   scripts/test.sh                     unit tests, simulations, oracles and a failover of every store
+#   scripts/test.sh ci                  the linters, and a slice of the other cluster tests
+#   scripts/test.sh clusters [PATTERN]  the cluster tests, or those that match, at their quick sizes
+#   scripts/test.sh long [PATTERN]      all jobs, or those that match, with larger sizes and a random seed
+#   scripts/test.sh citus               the tests that need the Citus extension, which must be installed
+#   scripts/test.sh server [PART...]    the Debian package on emulated servers, as root
 set -euo pipefail
 exec </dev/null
 [ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath "$RUNG_RELEASED")
@@ -20,18 +21,14 @@ unset RUNG_DATA RUNG_BIN RUNG_LOG
 # A first build leaves out what makes later ones faster: it takes time and gigabytes.
 [ -d target/debug ] || export CARGO_INCREMENTAL=0
 
-options=()
 case ${1:-} in
-    '') ;;
-    clusters) options=(--only '^(cluster |journey|quick start)') ;;
-    citus) options=(--citus --long --only '^cluster citus') ;;
+    '' | ci | clusters | citus) ;;
     long)
-        options=(--long --only "${2:-}")
         export RUNG_TEST_LONG=1
         export RUNG_TEST_SEED=${RUNG_TEST_SEED:-$((RANDOM << 15 | RANDOM))}
         export RUNG_ORACLE_SCALE=${RUNG_ORACLE_SCALE:-4} RUNG_ROUNDS=${RUNG_ROUNDS:-2}
         ;;
-    *) printf 'test: unknown argument %s; use none, clusters, citus, long or server\n' "$1" >&2; exit 2 ;;
+    *) printf 'test: unknown argument %s; use none, ci, clusters, long, citus or server\n' "$1" >&2; exit 2 ;;
 esac
 export RUNG_TEST_SEED=${RUNG_TEST_SEED:-0}
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RUNG_TEST_SEED}
@@ -52,8 +49,8 @@ status=0
 wait "$installer" || { cat target/install.log; exit 1; }
 [ "$status" = 0 ] || exit "$status"
 
-step "tests and lints, with RUNG_TEST_SEED=$RUNG_TEST_SEED"
-python3 scripts/ci/run_tests.py target/test-artifacts.json "${options[@]}" || status=$?
+step "tests, with RUNG_TEST_SEED=$RUNG_TEST_SEED"
+python3 scripts/ci/run_tests.py target/test-artifacts.json "${1:-default}" "${2:-}" || status=$?
 if [ "$status" = 0 ]; then result=Passed; else result=FAILED; fi
 printf '\n%s after %s s, with RUNG_TEST_SEED=%s\n' "$result" "$SECONDS" "$RUNG_TEST_SEED"
 exit "$status"

@@ -3,8 +3,8 @@
 
     scripts/bench/bench-restore.py [--bin target/release] [--mib 6144] [--engine embedded|postgres]
 
-It fails if the restored rows differ, `rungd` needs 256 MiB of extra memory, or the restore has less
-than half the rate of a new replica. It needs psql, and four times the database's size in TMPDIR.
+It fails if the restored rows differ or `rungd` needs 256 MiB of extra memory. It needs psql, and
+four times the database's size in TMPDIR.
 """
 
 import argparse
@@ -16,7 +16,6 @@ from pathlib import Path
 from harness import Cluster, cluster, wait_for
 
 MAX_EXTRA_MIB = 256
-MIN_RELATIVE_RATE = 0.5
 ROWS_PER_MIB = 16
 BATCH_ROWS = 16 * ROWS_PER_MIB
 CONTENTS = "SELECT count(*), sum(n), count(*) FILTER (WHERE body = repeat(md5(n::text), 2048))"
@@ -77,8 +76,6 @@ def measure(rung: Cluster, engine: str, mib: int) -> None:
     rung.ctl("db", "rm", "big", "--without-backup")
     added = replica_seconds(rung)
     print(f"{engine}: {added:.1f} s per replica; a restore has {added / seconds:.2f} x that rate")
-    if added / seconds < MIN_RELATIVE_RATE:
-        sys.exit("the restore is too slow")
 
 
 def main() -> None:

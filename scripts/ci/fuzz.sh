@@ -37,23 +37,29 @@ for target in $targets; do
     fi
 done
 
-if ! cargo fuzz --version >/dev/null 2>&1; then
-    echo "Installing cargo-fuzz" >&2
-    cargo install --locked cargo-fuzz
-fi
-
-# Coverage is all that is asked of the compiler, no sanitizer: the parsers are
-# safe Rust. The variable lets a stable compiler take the flags for it.
-export RUSTC_BOOTSTRAP=1
-built=target/$(rustc -vV | sed -n 's/^host: //p')/release
-# Debug assertions and overflow checks come from cargo-fuzz.
-export CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_PROFILE_RELEASE_PANIC=abort
-export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
-build() { cargo fuzz build --sanitizer none --features libfuzzer --target-dir "$PWD/target" "$@"; }
-if [ $# -gt 0 ]; then
-    for target in $targets; do build "$target"; done
+if [ "$mode" = replay ]; then
+    # A replay needs no coverage, so it reuses the build of the tests.
+    built=../../target/debug
+    cargo build --workspace --bins --test cluster --features rung-fuzz/libfuzzer --quiet
 else
-    build
+    if ! cargo fuzz --version >/dev/null 2>&1; then
+        echo "Installing cargo-fuzz" >&2
+        cargo install --locked cargo-fuzz
+    fi
+
+    # Coverage is all that is asked of the compiler, no sanitizer: the parsers are
+    # safe Rust. The variable lets a stable compiler take the flags for it.
+    export RUSTC_BOOTSTRAP=1
+    built=target/$(rustc -vV | sed -n 's/^host: //p')/release
+    # Debug assertions and overflow checks come from cargo-fuzz.
+    export CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_PROFILE_RELEASE_PANIC=abort
+    export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
+    build() { cargo fuzz build --sanitizer none --features libfuzzer --target-dir "$PWD/target" "$@"; }
+    if [ $# -gt 0 ]; then
+        for target in $targets; do build "$target"; done
+    else
+        build
+    fi
 fi
 
 # For bundles, which are unpacked; in memory where there is such a place.
@@ -92,9 +98,10 @@ fuzz() {
 }
 
 replay() {
-    if ! "$built/$1" -runs=0 -timeout=10 "corpus/$1" >"target/replay.log" 2>&1; then
+    [ -d "corpus/$1" ] || { echo "$1: no inputs"; return; }
+    if ! "$built/$1" -timeout=60 "corpus/$1"/* >"$TMPDIR/replay.log" 2>&1; then
         echo "$1 FAILED" >&2
-        tail -n 40 target/replay.log >&2
+        tail -n 40 "$TMPDIR/replay.log" >&2
         return 1
     fi
     echo "$1: $(count "corpus/$1") inputs"

@@ -9,6 +9,7 @@ runs fewer at once. scripts/test.sh calls it.
 import argparse
 import contextlib
 import json
+import math
 import os
 import re
 import shutil
@@ -17,8 +18,9 @@ import subprocess
 import sys
 import tempfile
 import time
+import zlib
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -40,18 +42,22 @@ SLOWEST = re.compile(
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
 )
-# A job that missed a deadline, or whose primary did and refused a write, may only have lacked CPU
-# time, so it runs once more, alone. No other failure is retried.
-MISSED_DEADLINE = re.compile(
-    r"panicked at .*\n.*(gave up after|cannot connect within|no (answer|response) within).*"
-    r"|^standard error: .*(nothing was changed|the transaction was rolled back"
-    r"|the server does not respond)",
-    re.MULTILINE,
+# The cluster tests of the default tier: a failover of every store.
+FAILOVERS = re.compile(
+    r"db_attack::no_acknowledged_row|db_postgres::a_database_on_postgresql|queues::no_confirmed_job"
+    r"|durable_redis::|files_attack::|caches::losing_a_node"
 )
-MAX_RETRIES = 8
-# Ignored by cargo, but part of every run that has the released binaries.
-LATEST_UPGRADE = "upgrades::the_latest_release_"
-RETRIED = "(retried alone)"
+# Every CI run checks these promises to users, before its slice of the other cluster tests.
+PROMISES = re.compile(r"quick start|how-to|compose::|released_data::|upgrades::the_latest_release_")
+# These need tools that only `long` installs, or take longer than the whole slice.
+ONLY_LONG = re.compile(
+    r"mediawiki::|pretix::|unleash::|db_upgrade::|redis_jobs::|django_rails_and_laravel|capacity::"
+    r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus"
+)
+# No job of the slice starts later than this after the first one.
+SLICE_SECONDS = int(os.environ.get("RUNG_SLICE_SECONDS", "240"))
+# How far the slice advances with each commit. A slow machine runs about this many jobs.
+SLICE_STEP = 7
 MIN_FREE_MEMORY = 8 << 30
 # Many nodes on one machine, each with a raised CPU weight, would starve the tests' clients.
 NO_PRIORITY = {"RUNG_PRIORITY": "off"}
@@ -63,7 +69,6 @@ class Job:
     command: list[str]
     folder: Path = ROOT
     environment: dict[str, str] = field(default_factory=dict)
-    is_ignored: bool = False
 
     @property
     def log(self) -> Path:
@@ -72,6 +77,16 @@ class Job:
     @property
     def is_exclusive(self) -> bool:
         return bool(EXCLUSIVE.search(self.name))
+
+    @property
+    def tier(self) -> str:
+        """The first tier that runs it. `long` also runs the jobs of `default` and `ci`."""
+        if self.name.startswith("cluster citus"):
+            return "citus"
+        if ONLY_LONG.search(self.name):
+            return "long"
+        has_nodes = self.name.startswith("cluster ")
+        return "ci" if has_nodes and not FAILOVERS.search(self.name) else "default"
 
     def output(self) -> str:
         return self.log.read_text(errors="replace")
@@ -190,21 +205,14 @@ def cluster_environment() -> Iterator[dict[str, str]]:
             shutil.copy(log, LOGS / f"journey-{log.name}")
 
 
-def list_tests(program: str, *flags: str) -> list[str]:
-    listed = subprocess.check_output([program, "--list", "--format=terse", *flags], text=True)
-    return [line.removesuffix(": test") for line in listed.splitlines()]
-
-
 def cluster_jobs(program: str, folder: Path, environment: dict[str, str]) -> list[Job]:
     """One job for each test."""
-    ignored = list_tests(program, "--ignored")
-    if os.environ.get("RUNG_RELEASED"):
-        ignored = [name for name in ignored if not name.startswith(LATEST_UPGRADE)]
     jobs = []
-    for name in list_tests(program):
+    for line in subprocess.check_output([program, "--list", "--format=terse"], text=True).splitlines():
+        name = line.removesuffix(": test")
         variables = environment | ({} if name.startswith("core_threads::") else NO_PRIORITY)
         command = [program, "--include-ignored", "--exact", name]
-        jobs.append(Job(f"cluster {name}", command, folder, variables, name in ignored))
+        jobs.append(Job(f"cluster {name}", command, folder, variables))
     return jobs
 
 
@@ -215,10 +223,10 @@ def differential_jobs(python: str, environment: dict[str, str]) -> list[Job]:
     short = [*command, "pooled-replicas", "--statements", "1500"]
     jobs = [Job("cluster differential short", short, ROOT, variables)]
     routing = [python, "tests/differential/routing.py"]
-    jobs.append(Job("cluster differential routing", routing, ROOT, variables, is_ignored=True))
+    jobs.append(Job("cluster differential routing", routing, ROOT, variables))
     for mode in ("pooled", "replicas", "pooled-replicas", "sharded"):
         name = "cluster citus differential" if mode == "sharded" else f"cluster differential {mode}"
-        jobs.append(Job(name, [*command, mode], ROOT, variables, is_ignored=True))
+        jobs.append(Job(name, [*command, mode], ROOT, variables))
     return jobs
 
 
@@ -245,12 +253,14 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     isolation += ["scripts/bench/bench-isolation.py"]
     isolation += ["--downloads", "150", "--websockets", "100", "--requests", "10"]
     others = [
-        Job("journey", journey, ROOT, with_binaries),
+        Job("cluster journey", journey, ROOT, with_binaries),
         Job("documentation", [python, "tests/documentation.py"]),
         Job("layers", [python, "tests/layers.py"]),
         Job("test runner", [python, "tests/runner.py"]),
-        Job("quick start", [python, "tests/quick_start.py"], ROOT, with_binaries),
-        Job("isolation", isolation, ROOT, with_binaries),
+        Job("fuzz corpus", ["scripts/ci/fuzz.sh", "replay"]),
+        Job("cluster quick start", [python, "tests/quick_start.py"], ROOT, with_binaries),
+        Job("cluster how-to", [python, "tests/how_to.py"], ROOT, with_binaries),
+        Job("cluster isolation", isolation, ROOT, with_binaries),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
         *differential_jobs(python, with_binaries),
     ]
@@ -263,12 +273,33 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     return jobs
 
 
-def run_all(waiting: list[Job], background: Job | None, fixed_jobs: int | None) -> list[Run]:
+def rotated(jobs: list[Job], commits: int) -> list[Job]:
+    """The jobs in an order that mixes their modules, from a start that advances with the commits."""
+    jobs = sorted(jobs, key=lambda job: zlib.crc32(job.name.encode()))
+    start = commits * SLICE_STEP % max(len(jobs), 1)
+    return jobs[start:] + jobs[:start]
+
+
+def count_commits() -> int:
+    """Zero outside a Git repository."""
+    command = ["git", "rev-list", "--count", "HEAD"]
+    return int(subprocess.run(command, cwd=ROOT, capture_output=True, check=False).stdout or 0)
+
+
+def run_all(
+    waiting: list[Job], optional: list[Job], background: Job | None, fixed_jobs: int | None
+) -> list[Run]:
+    """Runs all of `waiting`, and then those of `optional` that can start within `SLICE_SECONDS`."""
     running = [Run(background)] if background else []
+    deadline = math.inf
     meter = CpuMeter(running[0].process.pid if running else None)
     finished: list[Run] = []
     try:
-        while waiting or running:
+        while waiting or optional or running:
+            if optional and not waiting:
+                waiting, optional, deadline = optional, [], time.monotonic() + SLICE_SECONDS
+            if time.monotonic() > deadline:
+                waiting = []
             count = sum(run.job is not background for run in running)
             share = meter.sample()
             if any(job.is_exclusive for job in waiting[:1] + [run.job for run in running]):
@@ -294,17 +325,6 @@ def run_all(waiting: list[Job], background: Job | None, fixed_jobs: int | None) 
     return finished
 
 
-def retry_missed_deadlines(runs: list[Run]) -> list[Run]:
-    """Replaces those runs by a second attempt. The first attempt's logs are retained."""
-    late = [
-        run for run in runs if run.process.returncode and MISSED_DEADLINE.search(run.job.output())
-    ]
-    if len(late) > MAX_RETRIES:
-        return runs
-    again = [replace(run.job, name=f"{run.job.name} {RETRIED}") for run in late]
-    return [run for run in runs if run not in late] + run_all(again, None, 1)
-
-
 def summarize(runs: list[Run], omitted: int) -> bool:
     """Prints failures and totals, the essentials last because CI logs may be cut at the top."""
     failed = [run.job for run in runs if run.process.returncode]
@@ -319,15 +339,10 @@ def summarize(runs: list[Run], omitted: int) -> bool:
     print()
     for name, reason in ignored:
         print(f"not part of this run: {name}{reason}")
-    for run in runs:
-        if run.job.name.endswith(RETRIED):
-            first = replace(run.job, name=run.job.name.removesuffix(f" {RETRIED}"))
-            print(f"RETRIED: {first.name}; its first attempt missed a deadline ({first.log}):")
-            print(*(f"    {late[0][:300]}" for late in MISSED_DEADLINE.finditer(first.output())))
     for name, reason in sorted(skips.items()):
         print(f"skipped: {name}: {reason}")
     if omitted:
-        print(f"{omitted} jobs did not run; `scripts/test.sh long` and `citus` run them")
+        print(f"{omitted} jobs are in other tiers or slices; see docs/how-to/run-the-tests.md")
     print(f"Rust tests: {count_passed(output)} passed; {len(skips)} skipped")
     results = [run.result for run in runs]
     omitted += results.count("not run")
@@ -338,30 +353,32 @@ def summarize(runs: list[Run], omitted: int) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("artifacts", type=Path, help="the JSON messages of cargo build")
-    parser.add_argument("--only", default="", help="a regular expression for the jobs' names")
-    parser.add_argument("--long", action="store_true", help="also run the ignored cluster tests")
-    parser.add_argument("--citus", action="store_true", help="include the tests that need Citus")
+    parser.add_argument("tier", choices=["default", "ci", "clusters", "long", "citus"])
+    parser.add_argument("only", nargs="?", default="", help="a regular expression for job names")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     LOGS.mkdir(exist_ok=True)
     # Both need cargo's lock on the target directory. They get only CPU time that no test wants.
-    script = "cargo test --workspace --doc --quiet && scripts/ci/lint.sh"
+    script = "scripts/ci/lint.sh && cargo test --workspace --doc --quiet"
     lints = Job("lints and doc tests", ["chrt", "--idle", "0", "sh", "-c", script])
-    background = lints if re.search(options.only, lints.name) else None
+    has_lints = options.tier in ("ci", "long") and re.search(options.only, lints.name)
     fixed_jobs = int(os.environ.get("RUNG_TEST_JOBS", "0")) or None
+    wider = {"clusters": ["default", "ci"], "long": ["default", "ci", "long"]}
     with cluster_environment() as environment:
-        jobs = find_jobs(options.artifacts, environment)
+        known = find_jobs(options.artifacts, environment)
+        jobs = [job for job in known if job.tier in wider.get(options.tier, [options.tier])]
         jobs = [job for job in jobs if re.search(options.only, job.name)]
-        if not jobs and not background:
+        if options.tier == "clusters":
+            jobs = [job for job in jobs if job.name.startswith("cluster ")]
+        if not jobs and not has_lints:
             sys.exit(f"test: no job matches {options.only!r}")
-        omitted = [job for job in jobs if job.is_ignored and not options.long]
-        if options.long and not options.citus:
-            omitted += [job for job in jobs if job.name.startswith("cluster citus")]
-        for job in omitted:
-            print(f"{'not run':16}  {job.name}", flush=True)
-        jobs = [job for job in jobs if job not in omitted]
-        runs = retry_missed_deadlines(run_all(jobs, background, fixed_jobs))
-        return 0 if summarize(runs, len(omitted)) else 1
+        optional = []
+        if options.tier == "ci":
+            optional = rotated([it for it in jobs if not PROMISES.search(it.name)], count_commits())
+            jobs = [job for job in jobs if job not in optional]
+        runs = run_all(jobs, optional, lints if has_lints else None, fixed_jobs)
+        omitted = len(known) - sum(run.job is not lints for run in runs)
+        return 0 if summarize(runs, omitted) else 1
 
 
 if __name__ == "__main__":
