@@ -7,7 +7,7 @@ mod rehearsal;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use rung_control_plane::state::DatabaseRecord;
@@ -121,13 +121,21 @@ pub(crate) async fn session(
     shard: u32,
     login: Login,
 ) -> Result<Session, Failure> {
-    let name = &database.name;
-    let route = connect(replicas, name, shard, login, None).await.map_err(|error| {
-        Failure::new(Code::Unreachable, format!("shard {shard} of {name} is unavailable"))
-            .because(error)
-            .next("see `ctl doctor`")
-    })?;
-    Box::pin(Session::open(route.server, database.owner(), login)).await
+    let (name, started) = (&database.name, Instant::now());
+    loop {
+        let route = connect(replicas, name, shard, login, None).await.map_err(|error| {
+            Failure::new(Code::Unreachable, format!("shard {shard} of {name} is unavailable"))
+                .because(error)
+                .next("see `ctl doctor`")
+        })?;
+        // A remote node that does not serve at this moment refuses only after the stream is open.
+        match Box::pin(Session::open(route.server, database.owner(), login)).await {
+            Err(it) if it.code == Code::Unreachable && started.elapsed() < PRIMARY_TIMEOUT => {
+                sleep(RETRY_DELAY).await;
+            }
+            opened => return opened,
+        }
+    }
 }
 
 /// The shards of a database, and how its tables are distributed.
