@@ -173,10 +173,11 @@ fn run(options: &Options, process: &Process, role_log: Arc<RoleLog>) -> Result<(
 
 /// Threads of the core runtime: membership, consensus and control never wait for a busy
 /// role, whose data plane has threads of its own. A commit is a chain of short tasks,
-/// which a second thread of a small machine lengthens by waking it for each.
+/// which a second thread of a small machine lengthens by waking it for each. The stores'
+/// replication runs here too, and takes up to half of a node's CPU time.
 fn core_threads() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    if cores > 2 { 2 } else { 1 }
+    cores.div_ceil(2).min(16)
 }
 
 async fn serve(
