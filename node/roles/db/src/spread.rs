@@ -19,7 +19,7 @@ mod writing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_proto::NodeId;
 use rung_shard::{Directory, Token, Writes};
@@ -41,6 +41,26 @@ use crate::users::{User, later};
 const LOOK: Duration = Duration::from_millis(20);
 /// How long a statement waits for them.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a statement is tried again. The period begins at its first rejection, because an
+/// attempt can wait longer than that for a busy shard's writer.
+struct Retries {
+    /// The statement's timeout.
+    deadline: Option<Instant>,
+    first_rejection: Option<Instant>,
+}
+
+impl Retries {
+    fn new(limit: Option<Duration>, now: Instant) -> Self {
+        Self { deadline: limit.and_then(|limit| now.checked_add(limit)), first_rejection: None }
+    }
+
+    /// Records a rejection, and returns whether another attempt may follow.
+    fn allows_another(&mut self, now: Instant) -> bool {
+        now < *self.first_rejection.get_or_insert(now) + PATIENCE
+            && self.deadline.is_none_or(|deadline| now < deadline)
+    }
+}
 
 /// What a shard is called where databases are looked up.
 fn shard_name(database: &str, shard: u16) -> String {
@@ -395,4 +415,18 @@ fn moved_away() -> SqlError {
         "rows of the transaction have moved to another shard; the transaction was rolled back",
     )
     .hint("retry the transaction")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_statement_that_waited_for_the_writer_is_still_retried_until_its_timeout() {
+        let start = Instant::now();
+        let mut retries = Retries::new(None, start);
+        assert!(retries.allows_another(start + PATIENCE * 2));
+        assert!(!retries.allows_another(start + PATIENCE * 3));
+        assert!(!Retries::new(Some(LOOK), start).allows_another(start + LOOK));
+    }
 }

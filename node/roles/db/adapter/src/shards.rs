@@ -28,6 +28,11 @@ use crate::{DbRole, top};
 /// Between two looks at shards that have all they should.
 const LOOK: Duration = Duration::from_millis(500);
 
+/// A step that takes longer than this has met busy shards or machines. It is followed by a pause
+/// as long as the excess, up to [`MAX_PAUSE`], in which the app's writes catch up.
+const QUICK_STEP: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+
 /// So many ways to spread a database are told.
 const PROPOSALS: usize = 3;
 
@@ -89,7 +94,9 @@ impl Actor for Rebalancer {
         if !server.ptr_eq(&self.server) {
             (self.server, self.keepers) = (server, Keepers::new());
         }
+        let started = Instant::now();
         let statuses = step(&self.role, &self.server, &mut self.keepers).await;
+        let pause = started.elapsed().saturating_sub(QUICK_STEP).min(MAX_PAUSE);
         let is_busy =
             statuses.iter().any(|status| status.misplaced > 0 && status.problem.is_none());
         let old = &self.role.host.soft.mine().shards;
@@ -97,7 +104,7 @@ impl Actor for Rebalancer {
             let urgency = Urgency::of(old, &statuses, |it| ShardStatus { bytes: 0, ..it.clone() });
             self.role.host.soft.report(urgency, |mine| mine.shards = statuses);
         }
-        self.next_step.set(if is_busy { Duration::ZERO } else { LOOK });
+        self.next_step.set(if is_busy { pause } else { LOOK });
         Ok(())
     }
 }

@@ -206,6 +206,10 @@ impl ShardKeeper {
             };
             misplaced -= usize::from(last - first) + 1;
         }
+        if misplaced == 0 {
+            // The slots may hold far more rows by the time of the next move.
+            self.at_once = 1;
+        }
         let is_due = misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= COMPARE);
         if is_coordinated && is_due {
             self.reserved = Some(Instant::now());

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use rung_sql::sharding::{Given, Route, Spread, key_named, relations_used, route, spread_of};
 use rung_sql::{CopyDirection, Kind, SqlError, SqlState};
 
-use super::{Hands, LOOK, PATIENCE, elsewhere, moved_away};
+use super::{Hands, LOOK, Retries, elsewhere, moved_away};
 use crate::backend::{Answer, Call, Level, Open, Operation};
 use crate::heat::ONE_IN;
 
@@ -44,7 +44,7 @@ impl Hands {
         operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
-        let until = Instant::now() + limit.unwrap_or(PATIENCE).min(PATIENCE);
+        let mut retries = Retries::new(limit, Instant::now());
         let mut has_followed = false;
         loop {
             let had_transaction = self.has_transaction();
@@ -71,7 +71,7 @@ impl Hands {
             if error.state != SqlState::ROWS_ELSEWHERE {
                 return done;
             }
-            if had_transaction || Instant::now() >= until {
+            if had_transaction || !retries.allows_another(Instant::now()) {
                 return Err(moved_away());
             }
             if let Some(shard) = self.open_at.take() {

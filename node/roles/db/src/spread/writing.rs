@@ -10,7 +10,7 @@ use rung_sql::{CopySource, Kind, SqlError, SqlState};
 
 use super::broadcast::Broadcast;
 use super::unique::ValueLocks;
-use super::{Hands, LOOK, PATIENCE, moved_away};
+use super::{Hands, LOOK, Retries, moved_away};
 use crate::backend::{Answer, Backend, Call, Open, Operation};
 use crate::server::Shared;
 
@@ -73,7 +73,7 @@ impl Hands {
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
         let is_autocommit = matches!(operation, Operation::Write(_));
-        let until = Instant::now() + limit.unwrap_or(PATIENCE).min(PATIENCE);
+        let mut retries = Retries::new(limit, Instant::now());
         loop {
             let done = self.routed(call, operation.clone(), limit).await;
             let Some(need) = done.as_ref().err().and_then(Need::of) else { return done };
@@ -98,7 +98,10 @@ impl Hands {
             });
             let transient = [SqlState::SERIALIZATION_FAILURE, SqlState::DEADLOCK_DETECTED];
             match done {
-                Err(error) if transient.contains(&error.state) && Instant::now() < until => {
+                Err(error)
+                    if transient.contains(&error.state)
+                        && retries.allows_another(Instant::now()) =>
+                {
                     tokio::time::sleep(LOOK.mul_f32(rand::random())).await;
                 }
                 done => return done,

@@ -137,3 +137,18 @@ impl Drop for Sharded {
         }
     }
 }
+
+#[test]
+fn a_move_does_not_begin_with_the_batch_size_of_an_earlier_one_of_empty_slots() {
+    let sharded = Sharded::new("CREATE TABLE items (id int PRIMARY KEY)", 2);
+    let mut keeper = ShardKeeper::new(sharded.cluster.nodes[0].server(), "app", 0);
+    let mut step_toward = |kept: u16| {
+        let (mut own, mut other) = (SlotSet::default(), SlotSet::default());
+        own.insert(0, kept - 1);
+        other.insert(kept, SLOTS - 1);
+        let wanted = BTreeMap::from([(0, own), (1, other)]);
+        sharded.cluster.runtime.block_on(keeper.step(&wanted)).unwrap()
+    };
+    assert!((0..100).any(|_| step_toward(4096).misplaced == 0));
+    assert_eq!(step_toward(1024).slots.len(), 4095);
+}

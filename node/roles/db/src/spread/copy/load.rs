@@ -11,7 +11,7 @@ use rung_sql::{SqlError, SqlState};
 
 use super::{ShardedCopy, not_alone};
 use crate::backend::{Answer, Open, Operation};
-use crate::spread::{Hands, LOOK, PATIENCE, elsewhere, moved_away};
+use crate::spread::{Hands, LOOK, Retries, elsewhere, moved_away};
 
 /// Bytes that are sent to all shards together in one round.
 const ROUND_BYTES: usize = 512 << 10;
@@ -31,7 +31,7 @@ impl Hands {
         let slots = copy.rows.slots();
         let is_alone =
             !self.has_transaction() && matches!(copy.open, Open::Writer { savepoints: 0, .. });
-        let until = Instant::now() + limit.unwrap_or(PATIENCE).min(PATIENCE);
+        let mut retries = Retries::new(limit, Instant::now());
         loop {
             let loaded = match self.targets(&slots) {
                 Ok(targets) if targets.len() == 1 => {
@@ -46,7 +46,7 @@ impl Hands {
             if !loaded.as_ref().is_err_and(|error| error.state == SqlState::ROWS_ELSEWHERE) {
                 return loaded;
             }
-            if !is_alone || Instant::now() >= until {
+            if !is_alone || !retries.allows_another(Instant::now()) {
                 return Err(moved_away());
             }
             if let Some(shard) = self.open_at.take() {
