@@ -91,7 +91,7 @@ fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
     psql(&far, "DROP TABLE item; CREATE TABLE other (n int)").expect(0);
     let restore = ["db", "restore", DATABASE, &backup, "--replace"];
     let none = ["db", "restore", DATABASE, "/etc/passwd", "--replace"];
-    cluster.ctl_of(&home, &none).expect(5).saying("valid archive");
+    cluster.ctl_of(&home, &none).expect(5).saying("to be a valid");
     psql(&far, "SELECT * FROM other").expect(0);
     cluster.ctl_of(&other, &restore).expect(0);
     psql(&far, "SELECT * FROM other").expect(1);
