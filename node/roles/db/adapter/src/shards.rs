@@ -95,7 +95,7 @@ impl Actor for Rebalancer {
             (self.server, self.keepers) = (server, Keepers::new());
         }
         let started = Instant::now();
-        let statuses = step(&self.role, &self.server, &mut self.keepers).await;
+        let (statuses, shrunk) = step(&self.role, &self.server, &mut self.keepers).await;
         let pause = started.elapsed().saturating_sub(QUICK_STEP).min(MAX_PAUSE);
         let is_busy =
             statuses.iter().any(|status| status.misplaced > 0 && status.problem.is_none());
@@ -104,13 +104,25 @@ impl Actor for Rebalancer {
             let urgency = Urgency::of(old, &statuses, |it| ShardStatus { bytes: 0, ..it.clone() });
             self.role.host.soft.report(urgency, |mine| mine.shards = statuses);
         }
+        // After the report, without which no node finds the rows of the last step.
+        for (key, (keeper, _)) in self.keepers.iter_mut().filter(|(key, _)| shrunk.contains(key)) {
+            if let Err(error) = keeper.compact().await {
+                let (database, shard) = key;
+                tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
+            }
+        }
         self.next_step.set(if is_busy { pause } else { LOOK });
         Ok(())
     }
 }
 
-async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Vec<ShardStatus> {
-    let Some(server) = server.upgrade() else { return Vec::new() };
+/// Returns the status of each shard, and the shards that should now be compacted.
+async fn step(
+    role: &DbRole,
+    server: &Weak<Server>,
+    keepers: &mut Keepers,
+) -> (Vec<ShardStatus>, Vec<(String, u32)>) {
+    let Some(server) = server.upgrade() else { return Default::default() };
     let (state, view) = (role.host.control.state(), role.host.view());
     let mut led = Vec::new();
     let spread = state.stores(StoreKind::Database).filter(|database| database.shards.len() > 1);
@@ -146,7 +158,7 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
             && at - unchanged_since > IDLE_PERIOD
             && at - step.at < IDLE_PERIOD
         {
-            return step.status.clone();
+            return (step.status.clone(), None);
         }
         let wanted = state.databases.get(name).map(wanted).unwrap_or_default();
         let kept = keeper.step(&wanted).await;
@@ -158,16 +170,16 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
             }
             None => 0,
         };
-        let status =
+        let mut status =
             ShardStatus { slots: keeper.slots().to_string(), ..status(name, *number, bytes, kept) };
         let is_balanced = status.misplaced == 0 && status.problem.is_none();
         if is_balanced
             && keeper.has_shrunk()
             && group.is_some_and(|group| may_compact(group, bytes, &view))
-            && let Err(error) = keeper.compact().await
         {
-            let (database, shard) = (&status.database, status.shard);
-            tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
+            // The operation that moves the slots waits for the compaction too.
+            (status.misplaced, *last) = (1, None);
+            return (status, Some((name.clone(), *number)));
         }
         *last = is_balanced.then(|| BalancedStep {
             status: status.clone(),
@@ -175,9 +187,10 @@ async fn step(role: &DbRole, server: &Weak<Server>, keepers: &mut Keepers) -> Ve
             inputs,
             unchanged_since,
         });
-        status
+        (status, None)
     });
-    join_all(steps).await
+    let (statuses, shrunk): (_, Vec<_>) = join_all(steps).await.into_iter().unzip();
+    (statuses, shrunk.into_iter().flatten().collect())
 }
 
 /// A compaction writes the data to a temporary file, the log, its spool and SQLite's WAL.
