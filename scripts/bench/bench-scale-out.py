@@ -9,118 +9,22 @@ cores, and TMPDIR on a real disk.
 """
 
 import argparse
-import contextlib
-import http.client
-import itertools
 import os
 import random
-import shutil
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import psycopg
 from harness import Cluster, Node, cluster, wait_for
-
-CLIENTS, ASSETS, ROWS_PER_MIB = 64, 3, 1024
-# Longer than replication groups and idle shards take to fall asleep.
-SETTLE_SECONDS = 12
-MANIFEST = """name = "site"
-domain = "site.test"
-web = { command = "exec /usr/bin/python3 app.py", instances = 3 }
-[cdn]
-[db]
-[cache]
-[queue]
-[files]
-[redis]
-[env]
-"""
-
-
-class Load:
-    """Requests pages and their assets on a fixed schedule, without retries."""
-
-    def __init__(self, rate: float) -> None:
-        self.rate = rate
-        self.balancers: list[Node] = []
-        self.latencies: list[float] = []
-        self.failures: list[str] = []
-
-    def request(self, number: int, due: float) -> None:
-        server = http.client.HTTPConnection(random.choice(self.balancers).address, 8080, timeout=30)
-        assets = [("GET", f"/asset{it}") for it in range(ASSETS)]
-        try:
-            # A load balancer may repeat a GET, which would hide failures and write twice.
-            for method, path in [("POST", f"/{number}"), *assets]:
-                server.request(method, path, headers={"Host": "site.test"})
-                response = server.getresponse()
-                body = response.read()
-                if response.status != 200:
-                    raise http.client.HTTPException(response.status, body[:400])
-        except (OSError, http.client.HTTPException) as error:
-            self.failures.append(f"{time.strftime('%T')} page {number}: {error!r}")
-            print(self.failures[-1], file=sys.stderr)
-        server.close()
-        self.latencies.append(time.monotonic() - due)
-
-    @contextlib.contextmanager
-    def phase(self, name: str) -> Iterator[None]:
-        start, first = time.monotonic(), len(self.latencies)
-        yield
-        if times := sorted(self.latencies[first:]):
-            p50, p99 = (times[len(times) * it // 100] * 1000 for it in (50, 99))
-            print(f"{name}: {time.monotonic() - start:.0f} s, p50 {p50:.0f} ms, p99 {p99:.0f} ms")
-
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        stop, start = threading.Event(), time.monotonic()
-
-        def schedule() -> None:
-            for number in itertools.count():
-                due = start + number / self.rate
-                if stop.wait(due - time.monotonic()):
-                    return
-                clients.submit(self.request, number, due)
-
-        with ThreadPoolExecutor(CLIENTS) as clients:
-            scheduler = clients.submit(schedule)
-            try:
-                yield
-            except BaseException:
-                stop.set()
-                scheduler.result()
-                clients.shutdown(cancel_futures=True)
-                raise
-            finally:
-                stop.set()
-                scheduler.result()
-
-
-def create_site(rung: Cluster, shards: int, rows: int) -> None:
-    folder = rung.folder / "site"
-    folder.mkdir()
-    shutil.copy(Path(__file__).with_name("scale_out_app.py"), folder / "app.py")
-    (folder / "rung.toml").write_text(f'{MANIFEST}KEYS = "{rows}"')
-    rung.ctl("deploy", str(folder))
-    with psycopg.connect(rung.ctl("db", "url", "site").strip(), autocommit=True) as db:
-        db.execute("CREATE TABLE items (id int PRIMARY KEY, body bytea)")
-        rung.ctl("shard", "key", "site", "items", "id")
-        for _ in range(shards - 1):
-            rung.ctl("shard", "split", "site")
-        for first in range(0, rows, ROWS_PER_MIB):
-            with db.cursor().copy("COPY items FROM STDIN") as copy:
-                for row in range(first, first + ROWS_PER_MIB):
-                    copy.write_row((row, os.urandom(1000)))
-
-
-def balancers(rung: Cluster) -> list[Node]:
-    names = [node["name"] for node in rung.status()["nodes"] if "lb" in node["roles"]]
-    return [node for node in rung.nodes if node.name in names]
+from one_site import (
+    ROWS_PER_MIB,
+    SETTLE_SECONDS,
+    Load,
+    balancers,
+    cpu_seconds,
+    create_site,
+)
 
 
 def grow(rung: Cluster, size: int) -> None:
@@ -129,15 +33,8 @@ def grow(rung: Cluster, size: int) -> None:
     wait_for("the nodes to join", rung.is_settled)
     ctl = [str(rung.folder / "ctl"), "--data", str(rung.nodes[0].data)]
     subprocess.run([*ctl, "grow", "--timeout", "1h"], check=True)
-
-
-def cpu_seconds(pid: int) -> float:
-    """The CPU time of a process and its descendants."""
-    children: list[str] = []
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        with contextlib.suppress(OSError):
-            children += (thread / "children").read_text().split()
-    return time.clock_gettime(~pid << 3 | 2) + sum(cpu_seconds(int(it)) for it in children)
+    # The load of the moves themselves can give a second run more to do.
+    subprocess.run([*ctl, "grow", "--dry-run"], check=False)
 
 
 def cpu_per_minute(nodes: list[Node], seconds: float) -> list[float]:
@@ -187,7 +84,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 9])
     parser.add_argument("--shards", type=int, default=3, help="at the start")
     parser.add_argument("--mib", type=int, default=384, help="of the database")
-    parser.add_argument("--rate", type=float, default=25, help="dynamic requests per second")
+    parser.add_argument("--rate", type=float, default=30, help="dynamic requests per second")
     parser.add_argument("--seconds", type=float, default=60, help="of each measurement")
     parser.add_argument("--plot", type=Path)
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""The app of bench-scale-out.py. `POST /NUMBER` does the work of one dynamic request.
+"""The app of one_site.py. `POST /NUMBER` does the work of one dynamic request.
 
 It keeps its connections open and never retries, so every error of a store fails a request.
 """
@@ -8,6 +8,7 @@ import hmac
 import http.client
 import os
 import random
+import re
 import socket
 import time
 from collections import defaultdict
@@ -21,6 +22,8 @@ import psycopg
 KEYS, CACHED_KEYS, READS = int(os.environ["KEYS"]), 500, 5
 # The mix of docs/how-to/plan-capacity.md: one in so many requests writes so many bytes.
 WRITES = {"db": (5, 1000), "redis": (5, 256), "queue": (20, 256), "files": (500, 1 << 20)}
+if os.environ["UPLOADS"] == "0":
+    del WRITES["files"]
 ASSET = os.urandom(100 << 10)
 
 # A session writes the value that it is sent. For an empty one, it yields what the key holds.
@@ -40,6 +43,8 @@ def database() -> Session:
 
 
 def resp(variable: str) -> Session:
+    """With `VARIABLE_WAIT`, a write waits for a replica, which Redis does not do by default."""
+    waits = f"{variable}_WAIT" in os.environ
     url = urlsplit(os.environ[variable])
     with socket.create_connection((url.hostname, url.port or 0)) as server:
         replies = server.makefile("rb")
@@ -47,14 +52,17 @@ def resp(variable: str) -> Session:
         def call(command: str) -> bytes:
             server.sendall(command.encode() + b"\r\n")
             reply = replies.readline()
-            if reply[:1] not in (b"+", b"$"):
+            if reply[:1] not in (b"+", b"$", b":"):
                 raise ConnectionError(reply)
-            return replies.readline().strip() if reply[1:2].isdigit() else b""
+            return replies.readline().strip() if re.match(rb"\$\d", reply) else b""
 
         call(f"AUTH {url.username} {url.password}")
         key, value = yield b""
         while True:
-            key, value = yield call(f"SET {key} {value.decode()}" if value else f"GET {key}")
+            result = call(f"SET {key} {value.decode()}" if value else f"GET {key}")
+            if value and waits:
+                call("WAIT 1 0")
+            key, value = yield result
 
 
 def queue() -> Session:
@@ -62,7 +70,7 @@ def queue() -> Session:
     parameters.heartbeat = 0
     with pika.BlockingConnection(parameters) as connection:
         channel, name = connection.channel(), os.urandom(8).hex()
-        channel.queue_declare(name, durable=True)
+        channel.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum"})
         channel.confirm_delivery()
         jobs, body = channel.consume(name), b""
         while True:

@@ -1,0 +1,157 @@
+#!/usr/bin/python3
+"""Measures the CPU time of a whole request, on three nodes and on the stack that Rung replaces.
+
+    scripts/bench/bench-request.py [--bin target/release OTHER_BUILD] [--rates 17 200 inf]
+
+The app has the request mix of docs/how-to/plan-capacity.md without uploads, which the other stack
+has no store for. The app's own CPU time and memory do not count. The contenders take turns, and
+the others are idle meanwhile. Needs root, nginx, pgbouncer, postgresql, redis-server,
+rabbitmq-server, python3-psycopg and python3-pika, and TMPDIR on a real disk.
+"""
+
+import argparse
+import contextlib
+import re
+import statistics
+import sys
+import time
+from collections import Counter
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from harness import cluster, wait_for
+from one_site import (
+    ROWS_PER_MIB,
+    SETTLE_SECONDS,
+    Load,
+    balancers,
+    create_site,
+    descendants,
+)
+from peer_stack import stack
+
+WARMUP_SECONDS = 3
+
+
+@dataclass
+class Contender:
+    name: str
+    balancers: list[str]
+    pids: list[int]
+    # The children of a node are the app.
+    with_children: bool
+
+    def processes(self) -> list[int]:
+        if self.with_children:
+            return [child for pid in self.pids for child in descendants(pid)]
+        return self.pids
+
+    def cpu(self) -> Counter[tuple[int, str]]:
+        """Nanoseconds by process and thread name. Threads that have exited count as "other"."""
+        times: Counter[tuple[int, str]] = Counter()
+        for pid in self.processes():
+            with contextlib.suppress(OSError):
+                times[pid, "other"] = time.clock_gettime_ns(~pid << 3 | 2)
+                for thread in Path(f"/proc/{pid}/task").iterdir():
+                    named = thread.parent.parent if self.with_children else thread
+                    name = re.sub(r"-?\d*\n", "", (named / "comm").read_text())
+                    # The core runtime's threads swap these two names.
+                    name = name.replace("rung-pool", "rung-core")
+                    # The core runtime's threads change their name around blocking work.
+                    name = name.replace("rung-pool", "rung-core")
+                    used = int((thread / "schedstat").read_text().split()[0])
+                    times[pid, name] += used
+                    times[pid, "other"] -= used
+        return times
+
+    def memory_mib(self) -> float:
+        """The proportional set size, which counts shared pages once."""
+        texts = (Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in self.processes())
+        return sum(int(re.findall(r"Pss: +(\d+)", text)[0]) for text in texts) / 1024
+
+
+@dataclass
+class Sample:
+    rate: float
+    p99_ms: float
+    # Milliseconds per request above idle, by process and thread name.
+    costs: dict[tuple[int, str], float]
+
+    @property
+    def cost(self) -> float:
+        return sum(self.costs.values())
+
+
+def measure(it: Contender, idle: dict[tuple[int, str], float], rate: float, seconds: int) -> Sample:
+    load = Load(rate)
+    load.balancers = it.balancers
+    with load.running():
+        time.sleep(WARMUP_SECONDS)
+        first, used = len(load.latencies), it.cpu()
+        time.sleep(seconds)
+        times, before, used = sorted(load.latencies[first:]), used, it.cpu()
+    if load.failures:
+        sys.exit(f"{it.name}: {len(load.failures)} requests failed")
+    used.subtract(before)
+    costs = {key: (ns - idle.get(key, 0) * seconds) / 1e6 / len(times) for key, ns in used.items()}
+    return Sample(len(times) / seconds, times[len(times) * 99 // 100] * 1000, costs)
+
+
+def report(it: Contender, samples: list[Sample]) -> None:
+    median = sorted(samples, key=lambda sample: sample.cost)[len(samples) // 2]
+    p99 = statistics.median(sample.p99_ms for sample in samples)
+    print(
+        f"  {it.name}: {median.rate:.0f}/s, {median.cost:.2f} ms of CPU time each "
+        f"({1000 / median.cost:.0f} per CPU second), p99 {p99:.0f} ms, {it.memory_mib():.0f} MiB"
+    )
+    names = {name for _, name in median.costs}
+    parts = [(sum(ms for key, ms in median.costs.items() if key[1] == of), of) for of in names]
+    print("   ", ", ".join(f"{of} {ms:.2f}" for ms, of in sorted(parts)[::-1] if abs(ms) >= 0.01))
+    if core := max(median.costs.get((pid, "rung-core"), 0) for pid in it.pids):
+        print(f"    the busiest node fills a core thread at {1000 / core:.0f}/s")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--bin", type=Path, nargs="+", default=[Path("target/release")])
+    parser.add_argument("--rates", type=float, nargs="+", default=[17, float("inf")])
+    parser.add_argument("--seconds", type=int, default=15, help="of each measurement")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--mib", type=int, default=16, help="of the database")
+    parser.add_argument("--no-stack", action="store_true", help="compare only builds of Rung")
+    options = parser.parse_args()
+    rows, contenders = options.mib * ROWS_PER_MIB, []
+    with contextlib.ExitStack() as cleanup:
+        for binaries in options.bin:
+            rung = cleanup.enter_context(cluster(binaries, nodes=3))
+            create_site(rung, 1, rows, uploads=False)
+            wait_for("three replicas of each store", partial(rung.ctl, "can-lose", "1"))
+            pids = [node.process.pid for node in rung.nodes]
+            contenders.append(Contender(str(binaries), balancers(rung), pids, False))
+        if not options.no_stack:
+            address, pids = cleanup.enter_context(stack(rows))
+            contenders.append(Contender("nginx and the others", [address], pids, True))
+        for it in contenders:
+            measure(it, {}, float("inf"), 1)
+        time.sleep(SETTLE_SECONDS)
+        before = [it.cpu() for it in contenders]
+        time.sleep(options.seconds)
+        idle = [
+            {key: (ns - was[key]) / options.seconds for key, ns in it.cpu().items()}
+            for it, was in zip(contenders, before)
+        ]
+        for it, use in zip(contenders, idle):
+            print(f"{it.name} idle: {sum(use.values()) / 1e7:.1f}% of a core")
+        for rate in options.rates:
+            print(f"offered rate: {rate:.0f}", flush=True)
+            rounds = [
+                [measure(it, use, rate, options.seconds) for it, use in zip(contenders, idle)]
+                for _ in range(options.rounds)
+            ]
+            for it, samples in zip(contenders, zip(*rounds)):
+                report(it, list(samples))
+
+
+if __name__ == "__main__":
+    main()
