@@ -33,8 +33,9 @@ def grow(rung: Cluster, size: int) -> None:
     wait_for("the nodes to join", rung.is_settled)
     ctl = [str(rung.folder / "ctl"), "--data", str(rung.nodes[0].data)]
     subprocess.run([*ctl, "grow", "--timeout", "1h"], check=True)
-    # The load of the moves themselves can give a second run more to do.
-    subprocess.run([*ctl, "grow", "--dry-run"], check=False)
+    # It exits with 3 if it has a plan, which the load of the moves themselves can cause.
+    if subprocess.call([*ctl, "grow", "--dry-run"]) not in (0, 3):
+        sys.exit("ctl grow --dry-run failed")
 
 
 def cpu_per_minute(nodes: list[Node], seconds: float) -> list[float]:
