@@ -1,6 +1,5 @@
 //! What those who use stores are told of where they are.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_proto::soft::{CopyKind, CopyState};
 use rung_shard::{Copy, Database, Directory, ShardPlace};
-use rung_sql::sharding::SlotSet;
+use rung_sql::sharding::{SLOTS, SlotSet};
 use tokio::sync::watch;
 
 use crate::replicas::{LocalReplica, Storage};
@@ -65,7 +64,9 @@ impl Storage {
                 databases.insert(format!("{}/{number}", record.name), other);
             }
             if record.shards.len() > 1 {
-                database.slots = slots(record, view);
+                let known = self.directories.of(kind).borrow();
+                let previous = known.databases.get(&record.name).map(|it| &it.slots);
+                database.slots = slots(record, view, previous.unwrap_or(&Slots::new()));
             }
             databases.insert(record.name.clone(), database);
         }
@@ -96,29 +97,86 @@ impl Storage {
     }
 }
 
-/// The slots of each shard, as its primary reports them. Between two primaries, its assigned slots
-/// are the best guess, and a shard rejects a statement that was routed wrongly.
-fn slots(record: &DatabaseRecord, view: &View) -> BTreeMap<u16, SlotSet> {
-    let assigned = LazyCell::new(|| record.slots_by_shard());
-    let slots = |number: u32| {
-        let mut reports = shards_told(&record.name, view).filter(|it| it.shard == number);
-        if let Some(report) = reports.find(|it| it.problem.is_none() || !it.slots.is_empty()) {
-            return report.slots.parse().unwrap_or_default();
-        }
-        let mut slots = SlotSet::default();
-        assigned
-            .get(&number)
-            .into_iter()
-            .flatten()
-            .for_each(|(first, last)| slots.insert(*first, *last));
-        slots
+type Slots = BTreeMap<u16, SlotSet>;
+
+/// The slots of each shard. A shard rejects a statement that was routed wrongly.
+fn slots(record: &DatabaseRecord, view: &View, previous: &Slots) -> Slots {
+    let report = |number: u16| {
+        let mut reports =
+            shards_told(&record.name, view).filter(|it| it.shard == u32::from(number));
+        let report = reports.find(|it| it.problem.is_none() || !it.slots.is_empty())?;
+        Some((number, report.slots.parse().unwrap_or_default()))
     };
-    let numbers = record.shards.keys().filter_map(|number| u16::try_from(*number).ok());
-    numbers.map(|number| (number, slots(u32::from(number)))).collect()
+    let numbers = || record.shards.keys().filter_map(|number| u16::try_from(*number).ok());
+    let reported: Slots = numbers().filter_map(report).collect();
+    let count: usize = reported.values().map(SlotSet::len).sum();
+    if reported.len() == record.shards.len() && count == usize::from(SLOTS) {
+        return reported;
+    }
+    let ranges = record.slots_by_shard();
+    let assigned = numbers().map(|number| {
+        let mut slots = SlotSet::default();
+        let ranges = ranges.get(&u32::from(number)).into_iter().flatten();
+        ranges.for_each(|(first, last)| slots.insert(*first, *last));
+        (number, slots)
+    });
+    most_likely(&reported, previous, &assigned.collect())
+}
+
+/// Gives each slot to one shard, although reports are late or missing.
+///
+/// Slots only move toward their assigned shard, so that one has a slot that it reports or that no
+/// shard claims. A shard without a report, as during a failover, keeps its previous slots.
+fn most_likely(reported: &Slots, previous: &Slots, assigned: &Slots) -> Slots {
+    let arrived: Slots = (reported.iter())
+        .filter_map(|(shard, slots)| Some((*shard, slots.common(assigned.get(shard)?))))
+        .collect();
+    let unreported = previous.iter().filter(|(shard, _)| !reported.contains_key(shard));
+    let mut owned: Slots = assigned.keys().map(|shard| (*shard, SlotSet::default())).collect();
+    let mut unclaimed = SlotSet::all();
+    for (shard, claim) in arrived.iter().chain(reported).chain(unreported).chain(assigned) {
+        let Some(slots) = owned.get_mut(shard) else { continue };
+        for (first, last) in claim.common(&unclaimed).ranges() {
+            slots.insert(*first, *last);
+            unclaimed.remove(*first, *last);
+        }
+    }
+    owned
 }
 
 impl LocalReplica {
     fn usable(&self) -> Option<rung_shard::Shard> {
         self.shard.clone().filter(|_| self.problem.is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `?` stands for a shard without an entry.
+    fn parse(shards: [&str; 2]) -> Slots {
+        let known = (0..).zip(shards).filter(|(_, slots)| *slots != "?");
+        known.map(|(shard, slots)| (shard, slots.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn every_slot_has_one_shard_while_shard_1_is_merged_into_shard_0() {
+        let (assigned, before) = (["0-16383", ""], ["0-99", "100-16383"]);
+        let after = ["0-199", "200-16383"];
+        for (reported, previous, expected) in [
+            // The receiver reports late, or the sender does.
+            (["0-99", "200-16383"], before, after),
+            (["0-199", "100-16383"], before, after),
+            // The sender's primary has failed, or both have.
+            (["0-99", "?"], before, before),
+            (["0-199", "?"], before, after),
+            (["?", "?"], before, before),
+            // This node has just started.
+            (["0-99", "?"], ["?", "?"], assigned),
+        ] {
+            let slots = most_likely(&parse(reported), &parse(previous), &parse(assigned));
+            assert_eq!(slots, parse(expected), "{reported:?} after {previous:?}");
+        }
     }
 }

@@ -226,4 +226,6 @@ pub struct ShardStatus {
     pub problem: Option<String>,
     /// It will not, unless the schema changes.
     pub is_refused: bool,
+    /// Its file is being rewritten without the space of the rows that have left.
+    pub is_compacting: bool,
 }

@@ -8,6 +8,7 @@ mod dumps;
 mod metrics;
 mod pooling;
 mod port;
+mod rebalance;
 mod requests;
 mod shard_findings;
 mod shards;
@@ -135,7 +136,7 @@ impl NodeRole for DbRole {
             self.postgres.actor(),
             self.postgres.upgrade_actor(),
             port::spec(&self),
-            shards::spec(&self),
+            rebalance::spec(&self),
         ];
         let usage = usage::spec(&self.storage, Arc::<Self>::clone(&self));
         let metrics = app_metrics::spec(&self).never_give_up();

@@ -189,6 +189,15 @@ impl ShardKeeper {
             misplaced += common.len();
             next = next.or(common.ranges().first().map(|range| (*shard, *range)));
         }
+        // This needs all shards. After the move, it would delay the report of the moved slots.
+        let is_due = misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= COMPARE);
+        if is_coordinated && is_due {
+            self.reserved = Some(Instant::now());
+            // Without a range, inserts are slower but still correct.
+            if let Err(error) = self.reserve_ranges(wanted).await {
+                tracing::debug!(database = self.database, %error, "a range was not reserved");
+            }
+        }
         if let Some((to, (first, last))) = next {
             let last = last.min(first.saturating_add(self.at_once - 1));
             // Rows that have left are unavailable until they arrive.
@@ -209,14 +218,6 @@ impl ShardKeeper {
         if misplaced == 0 {
             // The slots may hold far more rows by the time of the next move.
             self.at_once = 1;
-        }
-        let is_due = misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= COMPARE);
-        if is_coordinated && is_due {
-            self.reserved = Some(Instant::now());
-            // Without a range, inserts are slower but still correct.
-            if let Err(error) = self.reserve_ranges(wanted).await {
-                tracing::debug!(database = self.database, %error, "a range was not reserved");
-            }
         }
         Ok(Kept { slots: self.slots.clone(), misplaced })
     }

@@ -81,6 +81,9 @@ pub(crate) fn slots_placed(database: &str, state: &State, view: &View) -> Progre
                 false => Progress::Waiting(format!("shard {number}: {why}")),
             };
         }
+        if told.is_compacting {
+            return Progress::Waiting(format!("shard {number} is being compacted"));
+        }
         let ranges = wanted.get(number).into_iter().flatten();
         let ranges = ranges.map(|(first, last)| match first == last {
             true => first.to_string(),

@@ -51,6 +51,15 @@ fn with_split_on(dcs: &[&str]) -> (Machine, View) {
 }
 
 #[test]
+fn a_split_waits_for_the_compaction() {
+    let (machine, mut view) = with_split();
+    say(["0-8191", "8192-16383"], &mut view);
+    assert!(matches!(slots_placed("photos", &machine.state, &view), Progress::Reached));
+    view.soft.get_mut(&NodeId(1)).unwrap().shards[0].is_compacting = true;
+    assert!(matches!(slots_placed("photos", &machine.state, &view), Progress::Waiting(_)));
+}
+
+#[test]
 fn a_split_takes_as_long_as_it_gets_further_and_no_rows_go_when_it_does_not() {
     let (mut machine, mut view) = with_split();
     let mut now = view.now_ms;
