@@ -95,7 +95,11 @@ impl FirstNode {
     }
 
     fn correct_clock(&self) {
-        self.offset.write_all_at(&0_i64.to_ne_bytes(), 0).unwrap();
+        self.set_offset(0);
+    }
+
+    fn set_offset(&self, seconds: i64) {
+        self.offset.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }
 
     /// Joins n2 with the token that is in the token file.
@@ -156,6 +160,23 @@ fn a_first_node_whose_clock_was_years_ahead_recovers_without_a_restart() {
         assert!(listed.contains("expires_ms"), "{listed}");
     }
     eventually("the SQL port has a valid certificate", SOON, || verified().code == 0);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_leader_whose_clock_falls_behind_shortens_no_token() {
+    let mut first = FirstNode::start(0, &binaries(), &[]);
+    first.cluster.make_token(1);
+    first.expect_join();
+    let cluster = &first.cluster;
+    cluster.ctl(&["operator", "add", "ci", "--role", "admin", "--ttl", "1d"]).expect(0);
+    let operators = || cluster.ctl(&["operator", "ls", "-o", "json"]).expect(0).stdout;
+    let before = operators();
+    first.set_offset(-3 * 3600);
+    // An operation needs the passes in which the leader would correct the times.
+    cluster.create_database("shop", 1);
+    cluster.ctl(&["doctor"]).saying("the clock of n1");
+    assert_eq!(operators(), before);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `ctl doctor`: what could be wrong, looked at from this node.
 
-mod clocks;
+pub(crate) mod clocks;
 pub(crate) mod ports;
 
 use std::time::Duration;

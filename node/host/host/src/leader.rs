@@ -17,6 +17,7 @@ use rung_proto::api::NodeState;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::control::{Control, ProposeFailure};
+use crate::doctor::clocks;
 use crate::host::Host;
 use crate::observe;
 
@@ -101,6 +102,9 @@ impl Leader {
                 Action::Propose(command @ Command::AdvanceOperation { .. }) => {
                     rest.push(Action::Propose(command))
                 }
+                // The stored times may be right, and the leader's clock behind.
+                Action::Propose(Command::CorrectClock { .. })
+                    if !clocks::is_confirmed(&self.host, &state, &view).await => {}
                 Action::Propose(command) => placements.push(command),
                 other => rest.push(other),
             }

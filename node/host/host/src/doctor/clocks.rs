@@ -28,11 +28,22 @@ struct Reading {
 }
 
 pub(super) async fn findings(host: &Host, state: &State, view: &View) -> Vec<Finding> {
+    compare(read_all(host, state, view).await.into_iter().flatten().collect())
+}
+
+/// Whether most of the nodes that are up confirm the local clock.
+pub(crate) async fn is_confirmed(host: &Host, state: &State, view: &View) -> bool {
+    let readings = read_all(host, state, view).await;
+    let agrees = |it: &&Reading| it.offset_ms.unsigned_abs() <= MAX_CLOCK_SKEW_MS;
+    readings.is_empty() || readings.iter().flatten().filter(agrees).count() * 2 > readings.len()
+}
+
+async fn read_all(host: &Host, state: &State, view: &View) -> Vec<Option<Reading>> {
     let mut calls = Vec::new();
     for node in state.nodes.values().filter(|it| state.format >= FORMAT && view.is_up(it.id)) {
         calls.push(read(host, node.id, node.name.clone()));
     }
-    compare(join_all(calls).await.into_iter().flatten().collect())
+    join_all(calls).await
 }
 
 async fn read(host: &Host, id: NodeId, node: String) -> Option<Reading> {
