@@ -43,6 +43,11 @@ pub enum Error {
          package php-fpm on every web node"
     )]
     ExecutableUploads,
+    #[error(
+        "FrankenPHP would serve {0:?}, which is a database or is protected by .htaccess; move \
+         it out of document_root, or install php-fpm"
+    )]
+    ExposedFile(PathBuf),
     #[error("document_root {0:?} is not a folder of the app; check rung.toml and .rungignore")]
     NoDocumentRoot(PathBuf),
     #[error("{name} is {value:?}; set it to {expected}")]
@@ -101,6 +106,9 @@ fn exec_frankenphp(root: &Path, has_uploads: bool, address: SocketAddr, env: &En
     }
     if has_uploads {
         return Error::ExecutableUploads;
+    }
+    if let Some(file) = route::first_protected_file(root) {
+        return Error::ExposedFile(file);
     }
     let mut command = Command::new(program);
     command.args(["php-server", "--listen", &address.to_string(), "--root"]).arg(root);

@@ -191,6 +191,28 @@ fn script(path: PathBuf, path_info: &[u8]) -> Route {
     Route::Script(Script { path, path_info: path_info.to_vec(), query: String::new() })
 }
 
+/// A file that an anonymous client must not get, relative to `root`. Links are not followed.
+pub(crate) fn first_protected_file(root: &Path) -> Option<PathBuf> {
+    let request = Request::new(hyper::Request::new(()).into_parts().0, [192, 0, 2, 1].into());
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in root.join(&directory).read_dir().into_iter().flatten().flatten() {
+            let path = directory.join(entry.file_name());
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.push(path);
+            } else if entry.file_name() != ".htaccess" {
+                let access = Access::open(root, &request, path.as_os_str().as_bytes());
+                let is_hidden_database =
+                    access.is_data_file && is_database(&entry.path()) && !access.names_file();
+                if is_hidden_database || access.denies() {
+                    return Some(path);
+                }
+            }
+        }
+    }
+    None
+}
+
 /// By its name, or by the header of a SQLite database, write-ahead log or journal.
 fn is_database(path: &Path) -> bool {
     let headers: [&[u8]; 3] = [b"SQLite format 3\0", b"\x37\x7f\x06", b"\xd9\xd5\x05\xf9"];

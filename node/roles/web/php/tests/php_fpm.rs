@@ -320,6 +320,9 @@ fn start_errors_name_their_cause() {
         // Written by a child: a file that this process has open while it forks cannot be run.
         write(dir.path(), "source", format!("#!/bin/sh\n{script}"));
         write(dir.path(), "rung.toml", "");
+        write(dir.path(), "blog/data/posts.sqlite", "");
+        write(dir.path(), "wiki/.htaccess", "<Files *.ini>\nRequire all denied\n</Files>");
+        write(dir.path(), "wiki/site.ini", "");
         let mut copy = Command::new("install");
         assert!(copy.args(["-D", "source", program]).current_dir(&dir).status().unwrap().success());
         let path = dir.path().join("bin").display().to_string();
@@ -332,6 +335,8 @@ fn start_errors_name_their_cause() {
     assert!(start(fpm, "", ".", ("WEB_CONCURRENCY", "0")).contains("from 1 to 1000"));
     assert!(start(fpm, "", ".", ("PHP_UPLOAD_LIMIT", "1X")).contains("such as 512M"));
     assert!(start("bin/frankenphp", "", ".", none).contains("use a subfolder"));
+    assert!(start("bin/frankenphp", "", "blog", none).contains("serve \"data/posts.sqlite\""));
+    assert!(start("bin/frankenphp", "", "wiki", none).contains("serve \"site.ini\""));
     let arguments = start("bin/frankenphp", "echo rung: $A \"$@\" >&2", "bin", none);
     assert!(arguments.starts_with("rung: b php-server --listen 127.0.0.1:0 --root /"));
 }
