@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 use crate::{Catalog, PgType, Relation, Sequence, SqlError, SqlState};
 
 /// Oids below belong to the system, as in PostgreSQL.
-const FIRST_OID: u32 = 16_384;
+pub(crate) const FIRST_OID: u32 = 16_384;
 
 const TABLES: &str = "
     CREATE TABLE _rung_meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) STRICT, WITHOUT ROWID;

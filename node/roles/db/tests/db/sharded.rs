@@ -152,3 +152,10 @@ fn a_move_does_not_begin_with_the_batch_size_of_an_earlier_one_of_empty_slots() 
     assert!((0..100).any(|_| step_toward(4096).misplaced == 0));
     assert_eq!(step_toward(1024).slots.len(), 4095);
 }
+
+#[test]
+fn a_database_that_never_had_a_table_lists_none() {
+    let cluster = Cluster::single();
+    let mut operator = Operator::new(cluster.nodes[0].server(), "app").unwrap();
+    assert_eq!(cluster.runtime.block_on(operator.tables()).unwrap(), []);
+}

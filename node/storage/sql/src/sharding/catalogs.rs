@@ -6,7 +6,7 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
 use crate::analyze::quoted;
-use crate::catalog_store::store_error;
+use crate::catalog_store::{FIRST_OID, store_error};
 use crate::{Catalog, Context, PgType, Relation, Sequence, SqlError, SqlState, schema};
 
 /// Values so far up are taken for those of former shards.
@@ -30,19 +30,21 @@ pub(crate) fn write_catalog(
     connection: &Connection,
     catalog: &Catalog,
 ) -> Result<String, SqlError> {
-    let number = |sql: &str| -> Result<i64, SqlError> {
-        connection.query_row(sql, [], |row| row.get(0)).map_err(store_error)
+    let meta = |key: &str| match catalog.version {
+        // The first schema change creates the table.
+        0 => Ok(None),
+        _ => super::share::meta(connection, key),
     };
     let form = CatalogForm {
         version: catalog.version,
         relations: catalog.relations.values().map(|relation| (**relation).clone()).collect(),
         sequences: catalog.sequences.values().map(|sequence| (**sequence).clone()).collect(),
-        next_oid: number("SELECT value FROM _rung_meta WHERE key = 'next_oid'")? as u32,
+        next_oid: meta("next_oid")?.map_or(FIRST_OID, |oid| oid as u32),
         changes: match catalog.shard {
             None => 0,
-            Some(_) => super::share::meta(connection, "changes")?.unwrap_or(0),
+            Some(_) => meta("changes")?.unwrap_or(0),
         },
-        former: match super::share::meta(connection, "former")? {
+        former: match meta("former")? {
             Some(former) => u16::try_from(former).unwrap_or(u16::MAX),
             None => 0,
         },
