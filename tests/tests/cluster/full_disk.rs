@@ -1,6 +1,7 @@
 //! A node whose disk is full.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use rung_proto::api::NodeState;
@@ -54,8 +55,12 @@ fn a_node_with_a_full_disk_harms_nobody_and_works_again_once_there_is_space() {
     cluster.wait_healthy("hello", 3);
 
     // A node that has no room to start says so, and what it has is left alone.
-    disk.fill();
     cluster.kill("n3");
+    // A starting node deletes what its instances have left, and one free page is enough for it.
+    // With a second link to each file, that frees nothing.
+    let mut link = Command::new("cp");
+    run(link.args(["-al", "web", "links"]).current_dir(cluster.data("n3")), SOON).expect(0);
+    disk.fill();
     let data = cluster.data("n3").display().to_string();
     let refused = cluster.refused(&["--data", &data]).expect(1).saying("code: disk-full\n");
     let refused = refused.saying("next: free space");

@@ -195,6 +195,12 @@ impl Drop for Cluster {
                 node.mesh.close().await;
                 let wal = node.wal.clone();
                 tokio::task::spawn_blocking(move || wal.close()).await.unwrap();
+                // The mesh's handlers keep the log's files open. Deleted but not truncated, they
+                // would hold 64 MiB for each node until the last test has finished.
+                let segments = self.dir.path().join(node.id.0.to_string()).join("wal");
+                for file in segments.read_dir().unwrap() {
+                    std::fs::File::create(file.unwrap().path()).unwrap();
+                }
             }
         });
     }

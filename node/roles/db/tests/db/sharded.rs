@@ -68,7 +68,7 @@ impl Sharded {
         self.cluster.runtime.block_on(operator.locate(table, key)).unwrap().1
     }
 
-    /// Steps the keeper of every shard until no slot is misplaced.
+    /// Steps the keeper of every shard until no slot is misplaced, and once more to reserve ids.
     pub fn run_keepers(&self) {
         let count = u16::try_from(self.added.len() + 1).unwrap();
         let range = |shard: u16| {
@@ -82,7 +82,7 @@ impl Sharded {
         let server = self.cluster.nodes[0].server();
         let mut keepers: Vec<ShardKeeper> =
             (0..count).map(|shard| ShardKeeper::new(server, "app", shard)).collect();
-        let mut problems = Vec::new();
+        let (mut problems, mut was_balanced) = (Vec::new(), false);
         for _ in 0..200 {
             let steps = keepers.iter_mut().zip(wanted.values()).map(|(keeper, slots)| {
                 match self.cluster.runtime.block_on(keeper.step(&wanted)) {
@@ -93,7 +93,8 @@ impl Sharded {
                     }
                 }
             });
-            if steps.filter(|is_done| *is_done).count() == wanted.len() {
+            let is_balanced = steps.filter(|is_done| *is_done).count() == wanted.len();
+            if is_balanced && std::mem::replace(&mut was_balanced, true) {
                 return;
             }
         }
