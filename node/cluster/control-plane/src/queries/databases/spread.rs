@@ -6,7 +6,7 @@ use rung_proto::{Code, Failure};
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
-use crate::state::{SlotRanges, State, StoreKind};
+use crate::state::{SLOTS, SlotRanges, State, StoreKind};
 
 /// What the primaries of a database's shards say of their rows.
 pub fn shards_told<'v>(database: &'v str, view: &'v View) -> impl Iterator<Item = &'v ShardStatus> {
@@ -55,7 +55,12 @@ pub(crate) fn rows_that_would_go(
         let record = state.databases.get(database).filter(|it| it.kind != StoreKind::Postgres)?;
         record.shards.get(shard)?;
         match shards_told(database, view).find(|told| told.shard == *shard) {
-            Some(told) if told.slots.is_empty() => None,
+            // A shard also reports no slots if it cannot read its file, or if rows are in transit.
+            Some(told) if told.slots.is_empty() => {
+                let missing =
+                    u64::from(SLOTS).saturating_sub(slots_in_place(database, state, view));
+                (missing > 0).then(|| format!("{missing} slots have not reached the other shards"))
+            }
             Some(_) => Some(format!("shard {shard} still has rows")),
             None => Some(format!("shard {shard} has no primary to confirm that it is empty")),
         }

@@ -22,6 +22,10 @@ fn say(slots: [&str; 2], view: &mut View) {
 /// They say so at that time, and the leader goes on as far as it can.
 fn tell(slots: [&str; 2], at_ms: u64, machine: &mut Machine, view: &mut View) {
     say(slots, view);
+    run_leader(at_ms, machine, view);
+}
+
+fn run_leader(at_ms: u64, machine: &mut Machine, view: &mut View) {
     view.now_ms = at_ms;
     for _ in 0..20 {
         let operation = last_operation(machine).clone();
@@ -82,6 +86,28 @@ fn a_split_takes_as_long_as_it_gets_further_and_no_rows_go_when_it_does_not() {
     tell(["0-16383", ""], now, &mut machine, &mut view);
     assert!(last_operation(&machine).state.is_finished());
     assert!(!machine.state.databases["photos"].shards.contains_key(&1));
+}
+
+#[test]
+fn a_rollback_drops_a_shard_only_when_the_others_have_all_slots() {
+    for (first, problem, is_dropped) in [
+        // The new shard cannot read its file.
+        ("0-8191 12001-16383", Some("disk I/O error"), false),
+        // The last rows have left one shard and have not reached the other.
+        ("0-8191 8200-16383", None, false),
+        ("0-16383", Some("a table has no shard key"), true),
+    ] {
+        let (mut machine, mut view) = with_split();
+        say([first, ""], &mut view);
+        view.soft.get_mut(&NodeId(1)).unwrap().shards[1].problem = problem.map(str::to_owned);
+        for _ in 0..6 {
+            run_leader(view.now_ms + 200_000, &mut machine, &mut view);
+        }
+        assert!(last_operation(&machine).undoing, "{first}");
+        assert_eq!(machine.state.databases["photos"].shards.len() == 1, is_dropped, "{first}");
+        tell(["0-16383", ""], view.now_ms, &mut machine, &mut view);
+        assert!(last_operation(&machine).state.is_finished(), "{first}");
+    }
 }
 
 #[test]
