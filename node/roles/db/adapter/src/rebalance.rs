@@ -176,7 +176,7 @@ impl Rebalancer {
         let is_moving = status.misplaced > 0;
         let is_balanced = !is_moving && status.problem.is_none();
         self.balanced = is_balanced.then_some(BalancedStep { at, inputs, unchanged_since });
-        if is_balanced && keeper.has_shrunk() && may_compact(group, bytes, &view) {
+        if is_balanced && keeper.is_compaction_due() && may_compact(group, bytes, &view) {
             report(
                 &self.role,
                 &self.id,

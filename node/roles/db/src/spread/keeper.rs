@@ -1,6 +1,7 @@
 //! The care for a shard, on the node that has its primary: its schema and its reference
 //! tables follow shard 0, and rows of slots that belong elsewhere go there.
 
+mod compaction;
 mod restore;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use rung_sql::sharding::coordination::{RangeWanted, Request};
 use rung_sql::sharding::{PARCEL_HEAD, ShareReport, SlotSet, Spread, spread_of};
 use rung_sql::{Context, SqlError, SqlState};
 
+use self::compaction::CompactionSchedule;
 use super::asking::{
     ask, held, log_entries, request, request_call, response, schema, statement_call, value, within,
 };
@@ -59,8 +61,7 @@ pub struct ShardKeeper {
     reserved: Option<Instant>,
     /// Whether the shard was found free of the damage that older versions could do.
     is_audited: bool,
-    /// The slots that it has given away since its last compaction.
-    given: usize,
+    compaction: CompactionSchedule,
     slots: SlotSet,
 }
 
@@ -80,7 +81,7 @@ impl ShardKeeper {
             compared: None,
             reserved: None,
             is_audited: false,
-            given: 0,
+            compaction: CompactionSchedule::default(),
             slots: SlotSet::default(),
         }
     }
@@ -90,20 +91,21 @@ impl ShardKeeper {
         &self.slots
     }
 
-    /// Whether the shard has given away enough slots for a compaction to pay.
-    pub fn has_shrunk(&self) -> bool {
-        !self.slots.is_empty() && self.given * 16 >= self.slots.len()
+    /// Whether the shard has given away enough slots to compact it, and no retry must wait.
+    pub fn is_compaction_due(&self) -> bool {
+        self.compaction.is_due(self.slots.len(), Instant::now())
     }
 
     /// Rewrites the shard's file without the space of the rows that have left.
     ///
     /// # Errors
-    /// When that fails or takes too long. It is not repeated until more slots have left.
+    /// When that fails or takes too long. It is due again later, up to twice.
     pub fn compact(&mut self) -> BoxFuture<'_, Result<(), SqlError>> {
-        self.given = 0;
         Box::pin(async move {
             let vacuum = Operation::Alone(statement_call(&self.context, "VACUUM FULL", None)?);
-            self.shard(self.shard).perform(vacuum, Some(COMPACTION_LIMIT)).await.map(drop)
+            let result = self.shard(self.shard).perform(vacuum, Some(COMPACTION_LIMIT)).await;
+            self.compaction.record_attempt(result.is_ok(), Instant::now());
+            result.map(drop)
         })
     }
 
@@ -206,7 +208,7 @@ impl ShardKeeper {
             }
             self.tell(self.shard, &format!("RUNG SHARD GIVE {first} {last} {to}")).await?;
             self.slots.remove(first, last);
-            self.given += usize::from(last - first) + 1;
+            self.compaction.record_given(usize::from(last - first) + 1);
             let bytes = self.deliver(first, last, to).await?;
             self.at_once = match bytes {
                 bytes if bytes < PARCEL.start => (self.at_once * 2).min(MOST_SLOTS),
