@@ -19,6 +19,8 @@ use crate::render::{databases, time};
 const CREATE: Duration = Duration::from_secs(120);
 /// How long the copy here may take until it can lead it.
 const LEAD: Duration = Duration::from_secs(30);
+/// How long the local replica may take to catch up before that.
+const CATCH_UP: Duration = Duration::from_secs(600);
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -103,13 +105,19 @@ pub async fn lead_here_if_possible(
 
 /// Makes the node that is asked the primary of a new database: a restore begins there.
 pub async fn lead_here(screen: &Screen, client: &Client, database: &str) -> Result<(), Trouble> {
-    let deadline = Instant::now() + LEAD;
+    let started = Instant::now();
+    let mut deadline = started + LEAD;
     loop {
         let status: Status = client.get("/api/v1/status").await?;
         let (here, mut shards) = (status.cluster.answered_by, status.db.into_iter());
         let shard = shards.find(|shard| shard.database == database);
-        if shard.and_then(|shard| shard.primary).as_ref() == Some(&here) {
+        if shard.as_ref().is_some_and(|shard| shard.primary.as_ref() == Some(&here)) {
             return Ok(());
+        }
+        let mut replicas = shard.iter().flat_map(|shard| &shard.replicas);
+        let is_catching_up = replicas.any(|it| it.node == here && it.state == "catching-up");
+        if is_catching_up && started.elapsed() < CATCH_UP {
+            deadline = Instant::now() + LEAD;
         }
         let (database, consent) = (Some(database.to_owned()), Consent::default());
         let change = Change::Promote { node: here, database, shard: 0, consent };
