@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rung_proto::api::{OperationState, StepState};
+use rung_proto::api::{Operation, OperationState, StepState};
 use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::sql::SqlClient;
@@ -226,11 +226,17 @@ impl Writers {
 
 /// Starts an upgrade, kills a node once a step has begun, and returns how the upgrade ended.
 fn upgrade_with_kill(shop: &mut Shop, step: &str, victim: &str) -> OperationState {
-    let started = shop.upgrade(&["--to", "17", "--timeout", "1s", "-o", "json"]).json();
-    let id = started["id"].to_string();
+    let mut ctl = shop.cluster.ctl_command("n1", &UPGRADE).spawn().unwrap();
+    let id = until("the upgrade begins", SOON, || {
+        let listed = shop.cluster.ctl(&["op", "ls", "-o", "json"]).stdout;
+        let mut all = serde_json::from_str::<Vec<Operation>>(&listed).ok()?.into_iter();
+        Some(all.find(|it| it.kind == "db-upgrade" && !it.state.is_finished())?.id.to_string())
+    });
+    ctl.kill().unwrap();
+    ctl.wait().unwrap();
     let show = |cluster: &Cluster| {
         let shown = cluster.ctl(&["op", "show", &id, "-o", "json"]);
-        serde_json::from_str::<rung_proto::api::Operation>(&shown.stdout).ok()
+        serde_json::from_str::<Operation>(&shown.stdout).ok()
     };
     let cluster = &mut shop.cluster;
     let operation = until("the step begins", OPERATION_TIMEOUT, || {
