@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
-use rung_tests::{Cluster, eventually, run};
+use rung_tests::{Cluster, eventually, run, until};
 
 use crate::durable_redis::{APP, primary, restart_all, url};
 
@@ -96,18 +96,18 @@ impl Jobs {
         });
     }
 
+    /// The timeout restarts with each job, since RQ needs minutes for a backlog on a busy machine.
     fn expect_all_done(&self) {
-        let mut reported = Vec::new();
-        eventually("every acknowledged job has run", TIMEOUT, || {
+        let missing = || -> Vec<_> {
             let states = self.ids("enqueued").into_iter().zip(self.ids("done"));
-            let missing: Vec<_> =
-                states.map(|(enqueued, done)| (&enqueued - &done).len()).collect();
-            if missing != reported {
-                println!("missing: {missing:?} of {:?}", self.ids("enqueued").map(|it| it.len()));
-                reported.clone_from(&missing);
-            }
-            missing == [0; 4]
-        });
+            states.map(|(enqueued, done)| (&enqueued - &done).len()).collect()
+        };
+        let mut left = missing();
+        while left != [0; 4] {
+            left = until(&format!("one of the missing jobs {left:?} has run"), TIMEOUT, || {
+                Some(missing()).filter(|now| *now != left)
+            });
+        }
     }
 }
 
