@@ -354,8 +354,13 @@ impl Admin {
 
     /// How far the archive has the log, and whether that is all of it.
     async fn archived(&self) -> Result<Option<(u64, bool)>, Problem> {
-        let query = "SELECT (flush_lsn - '0/0')::text || ' ' || (flush_lsn >= pg_current_wal_flush_lsn()) \
-                     FROM pg_stat_replication WHERE application_name = 'pg_receivewal'";
+        // A page boundary can be inside a record, and recovery would end before it. It is the end
+        // of one if only the header of the next page follows, which is longer in a new segment.
+        let query = "SELECT lsn::text || ' ' || (flush_lsn >= pg_current_wal_flush_lsn() \
+                         AND (lsn % 8192 <> 0 OR pg_current_wal_insert_lsn() - flush_lsn \
+                             = CASE lsn % 16777216 WHEN 0 THEN 40 ELSE 24 END)) \
+                     FROM pg_stat_replication, LATERAL (SELECT flush_lsn - '0/0' AS lsn) AS archive \
+                     WHERE application_name = 'pg_receivewal'";
         let answer = timeout(LOOK * 10, self.ask(query)).await;
         let answer = answer.map_err(|_| Problem::new("the server does not respond"))??;
         Ok(answer.and_then(|answer| {
