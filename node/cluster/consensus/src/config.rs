@@ -42,7 +42,7 @@ pub struct GroupConfig {
     pub max_waiting: usize,
     /// How many bytes of proposals may wait for their answer at once.
     pub max_waiting_bytes: usize,
-    /// How long one transfer of a snapshot may take.
+    /// How long the transfer of a snapshot may make no progress.
     pub snapshot_deadline: Duration,
 }
 

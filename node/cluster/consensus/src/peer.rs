@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -256,19 +257,12 @@ impl RaftNetworkV2<Types> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let transfer =
-            tokio::time::timeout(option.hard_ttl(), self.send_snapshot(&vote, snapshot.snapshot));
+        let transfer = self.send_snapshot(&vote, snapshot.snapshot, option.hard_ttl());
         let cancel = std::pin::pin!(cancel);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            sent = transfer => match sent {
-                Ok(sent) => sent.map_err(|error| rpc_error(&error).into()),
-                Err(_) => {
-                    let error = NetworkError::NoAnswer(self.to, "snapshot timed out".to_owned());
-                    Err(rpc_error(&error).into())
-                }
-            },
+            sent = transfer => sent.map_err(|error| rpc_error(&error).into()),
         }
     }
 
@@ -302,10 +296,12 @@ impl RaftNetworkV2<Types> for Peer {
 }
 
 impl Peer {
+    /// `limit` applies to each step, because the whole transfer takes as long as its size requires.
     async fn send_snapshot(
         &self,
         vote: &RaftVote,
         data: SnapshotData,
+        limit: Duration,
     ) -> Result<SnapshotResponse<Types>, NetworkError> {
         let bytes = match &data {
             SnapshotData::File(file) => Some(file.bytes),
@@ -315,7 +311,7 @@ impl Peer {
                 return Err(NetworkError::Unreachable(self.to, why));
             }
         };
-        let lost = |error: std::io::Error| NetworkError::NoAnswer(self.to, error.to_string());
+        let lost = |error: io::Error| NetworkError::NoAnswer(self.to, error.to_string());
         let header = SnapshotHeader {
             generation: self.peers.generation(),
             group: self.peers.group,
@@ -331,21 +327,22 @@ impl Peer {
                 let mut offset = 0;
                 while offset < file.bytes {
                     let piece = file.piece(offset, PIECE).map_err(lost)?;
-                    send.write_all(&piece).await.map_err(lost)?;
+                    within(limit, send.write_all(&piece)).await.map_err(lost)?;
                     offset += piece.len() as u64;
                 }
             }
             SnapshotData::Live(live) => {
                 let LiveSnapshot { mut encoder, sending } = *live;
                 while let Some(piece) = blocking(|| encoder.next_piece()).map_err(lost)? {
-                    send.write_all(&piece).await.map_err(lost)?;
+                    within(limit, send.write_all(&piece)).await.map_err(lost)?;
+                    sending.sent(piece.len() as u64);
                 }
                 sent = Some(sending);
             }
             SnapshotData::Nothing | SnapshotData::Landed(_) => {}
         }
-        send.shutdown().await.map_err(lost)?;
-        let size = receive.read_u32().await.map_err(lost)?;
+        within(limit, send.shutdown()).await.map_err(lost)?;
+        let size = within(limit, receive.read_u32()).await.map_err(lost)?;
         if size > MAX_STREAM_ANSWER {
             return Err(NetworkError::Refused(
                 self.to,
@@ -353,7 +350,7 @@ impl Peer {
             ));
         }
         let mut answer = vec![0; size as usize];
-        receive.read_exact(&mut answer).await.map_err(lost)?;
+        within(limit, receive.read_exact(&mut answer)).await.map_err(lost)?;
         drop(sent);
         match encoding::decode(&answer) {
             Ok(Answer::SnapshotInstalled(ballot)) => Ok(SnapshotResponse::new(ballot.into())),
@@ -361,6 +358,10 @@ impl Peer {
             Err(error) => Err(NetworkError::Refused(self.to, error.to_string())),
         }
     }
+}
+
+async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(limit, step).await?
 }
 
 enum Sent {

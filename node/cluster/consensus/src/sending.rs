@@ -9,12 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::raft_types::RaftLogId;
 
-/// Bytes of entries that are kept for snapshots that are being sent. One that more has
-/// followed than that is sent in vain.
+/// How far the retained log may outgrow the bytes that a snapshot has sent. If entries are written
+/// faster than bytes reach the replica, it could not catch up from the log either.
 const KEEP_BYTES: u64 = 1 << 30;
 
-/// By their numbers: the entry that each is the state at, and how many bytes of entries
-/// had been applied when it began.
+/// Each snapshot's last entry, and the count of applied bytes up to which the log is retained.
 type Begun = Arc<Mutex<BTreeMap<u64, (RaftLogId, u64)>>>;
 
 /// The snapshots that are being sent.
@@ -41,7 +40,7 @@ impl Sends {
     pub(crate) fn begin(&mut self, at: RaftLogId) -> Sending {
         let number = self.next;
         self.next += 1;
-        lock(&self.begun).insert(number, (at, self.applied));
+        lock(&self.begun).insert(number, (at, self.applied + KEEP_BYTES));
         Sending { begun: Arc::clone(&self.begun), number }
     }
 
@@ -53,11 +52,18 @@ impl Sends {
     /// Up to where the log may be purged, when it could be up to `durable`.
     pub(crate) fn limit(&self, durable: Option<RaftLogId>) -> Option<RaftLogId> {
         let begun = lock(&self.begun);
-        let kept_for = begun.values().filter(|(_, before)| self.applied - before <= KEEP_BYTES);
+        let kept_for = begun.values().filter(|(_, limit)| self.applied <= *limit);
         match kept_for.map(|(at, _)| *at).min() {
             Some(oldest) => durable.min(Some(oldest)),
             None => durable,
         }
+    }
+}
+
+impl Sending {
+    /// Records progress, which retains as many more bytes of log.
+    pub(crate) fn sent(&self, bytes: u64) {
+        lock(&self.begun).entry(self.number).and_modify(|(_, limit)| *limit += bytes);
     }
 }
 
@@ -103,5 +109,18 @@ mod tests {
         assert_eq!(sends.limit(Some(at(9))), Some(at(7)), "each is counted by itself");
         sends.applied(KEEP_BYTES);
         assert_eq!(sends.limit(Some(at(9))), Some(at(9)));
+    }
+
+    #[test]
+    fn a_transfer_that_outpaces_the_log_keeps_it_at_any_size() {
+        let mut sends = Sends::default();
+        let sending = sends.begin(at(5));
+        for _ in 0..100 {
+            sends.applied(KEEP_BYTES);
+            assert_eq!(sends.limit(Some(at(9))), Some(at(5)));
+            sending.sent(KEEP_BYTES);
+        }
+        sends.applied(KEEP_BYTES + 1);
+        assert_eq!(sends.limit(Some(at(9))), Some(at(9)), "the transfer has stalled");
     }
 }

@@ -72,6 +72,28 @@ async fn a_learner_catches_up_by_a_snapshot_and_replaces_a_lost_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_makes_progress_outlasts_its_timeout() {
+    let cluster = Cluster::start(2);
+    let snapshot_deadline = Duration::from_secs(2);
+    let config = GroupConfig { keep_entries: 0, snapshot_deadline, ..quick(1) };
+    let groups = cluster.create(&config, &[1]).await;
+    let (first, items) = leader(&groups).await;
+    for number in 0..40 {
+        propose(&groups, vec![number; 1 << 20]).await;
+    }
+    first.snapshot_now(PATIENCE).await.unwrap();
+    wait_for(first, "purged", |status| status.purged.is_some()).await;
+
+    let list = List::default();
+    let learner = cluster.node(2).consensus.open(config, list.clone()).await.unwrap();
+    learner.limit_copy_rate(Some(8 << 20));
+    first.add_learner(NodeId(2), PATIENCE).await.unwrap();
+    first.wait_until_caught_up(NodeId(2), PATIENCE * 3).await.unwrap();
+    learner.read_barrier(PATIENCE).await.unwrap();
+    assert!(list.items() == items.items());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_removed_hands_over_and_the_group_goes_on() {
     let cluster = Cluster::start(3);
     let config = quick(1);

@@ -15,7 +15,7 @@ use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind, VolumeRecord};
 
 const MAX_WAIT_MS: u64 = 600_000;
 const OPTIONAL_BYTES_PER_SECOND: u64 = 64 << 20;
-/// A snapshot has a deadline, and the log that follows it a size limit.
+/// The sender retains all log entries that follow a snapshot until it has arrived.
 const MAX_SNAPSHOT_SECONDS: u64 = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
