@@ -206,6 +206,21 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
             commit(&writes).expect(0).saying("COMMIT PREPARED");
         }
     }
+    query(&url, "CREATE FUNCTION attach() RETURNS oid LANGUAGE sql AS 'SELECT lo_create(0)'");
+    for local in [
+        "ALTER TABLE late ALTER id SET DEFAULT 1",
+        "DO $$BEGIN COMMENT ON TABLE late IS 'a'; END$$",
+        "SELECT lo_from_bytea(0, 'a')",
+        "SELECT attach()",
+        r"\lo_import /dev/null",
+    ] {
+        for [first, second] in [[local, remote], [remote, local]] {
+            let commands = ["SET citus.log_remote_commands = on", "BEGIN", first, second, "COMMIT"];
+            let arguments = commands.into_iter().flat_map(|command| ["-c", command]);
+            run(Command::new("psql").args(arguments).arg(&url), SOON).saying("COMMIT PREPARED");
+        }
+    }
+    commit("INSERT INTO t VALUES (1, attach()::int)").expect(0).saying("COMMIT PREPARED");
     assert!(!commit(remote).expect(0).stderr.contains("PREPARE"));
     let duplicate = "DELETE FROM early; INSERT INTO t VALUES (1, 1), (1, 1)";
     commit(duplicate).expect(1).saying("ERROR:  duplicate key");

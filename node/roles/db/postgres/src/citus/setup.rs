@@ -142,6 +142,7 @@ impl Session {
                 self.execute(script).await?;
             }
         }
+        self.execute("GRANT DELETE ON information_schema.rung_two_phase TO PUBLIC").await?;
         let tables = "SELECT oid FROM pg_class \
                       WHERE relkind IN ('r', 'p') AND citus.rung_needs_trigger(oid)";
         let tables = self.rows(tables).await?.concat();

@@ -27,6 +27,10 @@ pub(super) struct Catalog {
     pub defaults: Vec<Name>,
     /// The settings that each function may change.
     pub setters: HashMap<Name, Vec<Name>>,
+    /// The functions that may write system catalogs.
+    pub catalog_writers: HashSet<Name>,
+    /// The app may write the table that forces a two-phase commit.
+    pub has_two_phase: bool,
     /// Row-level security applies to the app, which owns its tables.
     pub has_policies: bool,
     /// The procedures that can run in a transaction block.
@@ -51,6 +55,8 @@ impl Load {
         match Vec::from_iter(fields)[..] {
             [b"default", name] => catalog.defaults.push(name.into()),
             [b"policies"] => catalog.has_policies = true,
+            [b"two-phase"] => catalog.has_two_phase = true,
+            [b"writer", name] => drop(catalog.catalog_writers.insert(name.into())),
             [b"setter", name, setting] => {
                 catalog.setters.entry(name.into()).or_default().push(setting.into());
             }

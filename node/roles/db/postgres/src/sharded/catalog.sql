@@ -11,6 +11,10 @@ WITH RECURSIVE functions AS (
         | (?:^|[;'$]|\m(?:begin|then|else|loop)\M|--[^\n]*\n|\*/)\s*(?:re)?set\s+
           (?:local\s+|session\s+)?(?:"?([\w.]*\w)"?(?=[\s=;]|$))? $re$, 'g') found
     UNION SELECT f.name, setting FROM functions f JOIN setters s ON strpos(source, s.name) > 0
+), writers AS (
+    SELECT name FROM functions WHERE source ~ $re$(?x) \m(?:lo_(?:creat|from_bytea|put|truncate|unlink)
+        | lowrite | create\s+(?!\s|temp) | (?:alter|drop|grant|revoke|refresh|comment\s+on)\s) $re$
+    UNION SELECT f.name FROM functions f JOIN writers w ON strpos(source, w.name) > 0
 ), tables AS MATERIALIZED (
     SELECT c.oid, relname, nspname, relrowsecurity AND relforcerowsecurity AS has_policies
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -24,6 +28,9 @@ WITH RECURSIVE functions AS (
     WHERE (setrole = 0 OR pg_get_userbyid(setrole) = session_user)
       AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
     UNION ALL SELECT DISTINCT ARRAY['policies'] FROM tables WHERE has_policies
+    UNION ALL SELECT ARRAY['two-phase']
+    WHERE has_table_privilege(to_regclass('information_schema.rung_two_phase'), 'DELETE')
+    UNION ALL SELECT ARRAY['writer', name] FROM writers
     UNION ALL SELECT ARRAY['setter', name, setting] FROM setters
     UNION ALL SELECT ARRAY['procedure', name] FROM functions WHERE prokind = 'p'
     GROUP BY name HAVING NOT bool_or(source ~ $re$\m(commit|rollback|call)\M$re$)

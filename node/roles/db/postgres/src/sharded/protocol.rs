@@ -89,6 +89,8 @@ pub(super) struct Protocol {
     catalog: Arc<Catalog>,
     load: Option<Load>,
     has_run_ddl: bool,
+    /// An inserted statement has made the current transaction commit in two phases.
+    is_two_phase: bool,
     /// `standard_conforming_strings` is off.
     has_escapes: bool,
     encoding: Name,

@@ -11,6 +11,11 @@ const MAX_NAMES: usize = 256;
 /// Functions that read no table. Pooling restores settings with them.
 const LOCAL_FUNCTIONS: &str = "set_config current_setting convert_from decode";
 
+/// `catalog.sql` searches the app's functions for the same words.
+const CATALOG_COMMANDS: &str = "create alter drop grant revoke comment refresh";
+const CATALOG_FUNCTIONS: &str =
+    "lo_creat lo_create lo_from_bytea lo_put lo_truncate lo_truncate64 lo_unlink lowrite";
+
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(super) enum Kind {
     /// Needs no settings on shards. An inserted statement could take the snapshot too early.
@@ -40,6 +45,8 @@ pub(super) struct Statement {
     /// The settings must be sent again afterwards, even if it names none.
     pub unsettles: bool,
     pub is_ddl: bool,
+    /// It may write the coordinator's system catalogs, which include large objects.
+    pub writes_catalog: bool,
     pub may_copy: bool,
 }
 
@@ -106,6 +113,8 @@ impl Statement {
         };
         // Citus forgets the settings that were sent within a released savepoint.
         it.unsettles |= is_any(first, "release execute reset");
+        it.writes_catalog = is_any(first, CATALOG_COMMANDS) && !is_any(second, "temp temporary")
+            || is(first, "select") && has("into");
         it.may_copy = is(first, "copy");
         if is(first, "update") && rest.clone().take(4).any(|it| is(unquoted(it), "pg_settings")) {
             it.add_setting(UNKNOWN.as_bytes(), Scope::Session);
@@ -155,6 +164,7 @@ impl Statement {
                         self.scan(b"", &mut code, levels - 1);
                     }
                 }
+                _ if is_any(word, CATALOG_COMMANDS) => self.writes_catalog = true,
                 _ if is_any(word, "set reset") => self.read_set(words.clone()),
                 _ if is_any(word, "commit rollback call") => self.kind = Kind::Commits,
                 _ => {}
@@ -175,6 +185,7 @@ impl Statement {
     }
 
     fn read_call(&mut self, function: &[u8], arguments: Words<'_>) {
+        self.writes_catalog |= is_any(function, CATALOG_FUNCTIONS);
         if is(function, "set_config") {
             let name = match Vec::from_iter(arguments.take(6))[..] {
                 [[b'\'', name @ .., b'\''], b",", ..]

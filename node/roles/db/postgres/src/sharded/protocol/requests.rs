@@ -20,6 +20,9 @@ const REFUSAL: &str = "DO $$BEGIN RAISE feature_not_supported USING \
     MESSAGE = 'the settings of this query cannot be sent to the shards', \
     DETAIL = 'It has too many statements, or backslashes that depend on a setting.', \
     HINT = 'Send one statement per query.'; END$$";
+/// Citus does not notice writes to system catalogs, which can have no trigger; see `two_phase.sql`.
+const TWO_PHASE: &str = "DO $$BEGIN IF current_setting('transaction_read_only') = 'off' THEN \
+    DELETE FROM information_schema.rung_two_phase; END IF; END$$;";
 
 /// Whether more may run before the Sync after this Bind, or `None` if that is not known yet.
 fn is_batch(mut input: &[u8]) -> Option<bool> {
@@ -119,6 +122,10 @@ impl Protocol {
                 }
             }
             (b'Q', _) => edited = self.query(body),
+            // Drivers access large objects with FunctionCall.
+            (b'F', _) if self.is_in_block && self.force_two_phase() => {
+                self.insert_statement(TWO_PHASE);
+            }
             (b'c' | b'f', _) => self.request.is_copying = false,
             _ => {}
         }
@@ -146,21 +153,37 @@ impl Protocol {
             Kind::Call | Kind::Commits => self.catalog.has_policies && self.settings.has_custom(),
             _ => false,
         };
-        if allows_block && !self.is_in_block && (is_batch || !self.settings.is_empty()) {
+        let needs_block = is_batch
+            || !self.settings.is_empty()
+            || !statement.is_ddl && self.writes_catalog(statement);
+        if allows_block && needs_block && !self.is_in_block {
             self.insert_statement("BEGIN");
             self.is_in_block = true;
         }
-        if self.is_in_block
-            && let Some(text) = self.propagation(statement)
-        {
-            self.insert_statement(&text);
+        if self.is_in_block {
+            self.preamble(statement).iter().for_each(|text| self.insert_statement(text));
         }
     }
 
-    fn propagation(&mut self, statement: &Statement) -> Option<String> {
+    fn writes_catalog(&self, statement: &Statement) -> bool {
+        statement.writes_catalog
+            || statement.calls.iter().any(|name| self.catalog.catalog_writers.contains(name))
+    }
+
+    /// Returns whether the caller must insert [`TWO_PHASE`].
+    fn force_two_phase(&mut self) -> bool {
+        self.catalog.has_two_phase && !replace(&mut self.is_two_phase, true)
+    }
+
+    /// The statements that must precede this one in its transaction.
+    fn preamble(&mut self, statement: &Statement) -> Vec<String> {
         let uses_shards =
             matches!(statement.kind, Kind::Query | Kind::Standalone | Kind::Call | Kind::Commits);
-        uses_shards.then(|| self.settings.propagation()).flatten()
+        let mut texts = Vec::from_iter(uses_shards.then(|| self.settings.propagation()).flatten());
+        if uses_shards && self.writes_catalog(statement) && self.force_two_phase() {
+            texts.push(TWO_PHASE.to_owned());
+        }
+        texts
     }
 
     /// Records the effects of a statement.
@@ -172,6 +195,7 @@ impl Protocol {
             self.settings.add(name, Scope::Session);
         }
         self.settings.are_sent &= !statement.unsettles;
+        self.is_two_phase &= !statement.unsettles;
         self.has_run_ddl |= statement.is_ddl;
         match &statement.kind {
             Kind::Begin => self.is_in_block = true,
@@ -205,7 +229,7 @@ impl Protocol {
         let (mut out, mut copied, mut position) = (Vec::new(), 0, 0);
         let (start, is_utf8) = (first.0, self.encoding == b"UTF8");
         for (at, statement) in std::iter::once(first).chain(statements) {
-            if let Some(text) = self.propagation(&statement) {
+            for text in self.preamble(&statement) {
                 if is_ambiguous && at > start || out.len() > 8 * MAX_READ {
                     self.insert_statement(REFUSAL);
                     return None;

@@ -107,6 +107,7 @@ impl Protocol {
     fn fail(&mut self) {
         self.settings.change_scope(Scope::Resetting, Scope::Session);
         self.request.completion.clear();
+        self.is_two_phase = false;
         (self.load, self.request.is_copying) = (None, false);
         let Some(failed) = self.pending.front().filter(|it| !b"SQF".contains(&it.kind)) else {
             return;
@@ -135,6 +136,7 @@ impl Protocol {
         self.settings.are_sent |= status == b"E";
         if !self.is_in_block {
             self.settings.end_transaction();
+            self.is_two_phase = false;
             if take(&mut self.has_run_ddl) {
                 self.cache.invalidate();
             }
