@@ -176,6 +176,10 @@ fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
     assert_eq!(rows.expect("the rows"), [["1 2 3 4"]]);
 }
 
+fn signal_all(name: &str, pids: &str) {
+    pids.lines().for_each(|pid| signal(pid.parse().expect("a process ID"), name));
+}
+
 #[test]
 fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be_canceled() {
     let mut cluster = Cluster::builder().nodes(3).start();
@@ -191,11 +195,15 @@ fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be
         session
     });
     let token = sessions[0].client.cancel_token();
-    cluster.kill_all(&others);
+    // The commits must reach the server while it has its lease.
+    let senders = cluster.ask_server(&home, "SELECT pid FROM pg_stat_replication");
+    signal_all("STOP", &senders);
     let commits = sessions
         .map(|session| runtime.spawn(async move { session.client.batch_execute("COMMIT").await }));
     let waiting = |what: &str| format!("SELECT {what} FROM pg_stat_activity WHERE {WAITS}");
     eventually("both wait", PATIENCE, || cluster.ask_server(&home, &waiting("count(*)")) == "2");
+    cluster.kill_all(&others);
+    signal_all("CONT", &senders);
 
     runtime.block_on(token.cancel_query(tokio_postgres::NoTls)).expect("it is told");
     let hit = format!("{} AND application_name = 'is_hit'", waiting("pg_cancel_backend(pid)"));
@@ -229,10 +237,19 @@ fn a_primary_that_is_cut_off_is_soon_read_no_more() {
         run(machines.command(node, "psql").args(["-X", "-At", "-c", query, url]), PATIENCE)
     };
     ask(&mut cluster, &home, "CREATE TABLE item (n int); INSERT INTO item VALUES (1)").expect(0);
-    cluster.machines().expect("machines").isolate(&home, Cut::Both);
     let (insert, read) = ("INSERT INTO item VALUES (2)", "SELECT max(n) FROM item");
+    // This client reads after the failover, in a transaction that began before it.
+    let [begun, written] = ["begun", "written"].map(|name| cluster.dir().join(name));
+    let wait = r"\! touch begun; while test -e begun -a ! -e written; do sleep 0.02; done";
+    let mut open = cluster.machines().expect("machines").command(&home, "psql");
+    open.current_dir(cluster.dir()).args(["-XAtq", "-cBEGIN", "-c", wait, "-c", read, &urls[0]]);
+    let open = std::thread::spawn(move || run(&mut open, PATIENCE * 2));
+    eventually("the transaction is open", PATIENCE, || begun.exists());
+    cluster.machines().expect("machines").isolate(&home, Cut::Both);
     eventually("the others go on", PATIENCE, || ask(&mut cluster, &near, insert).code == 0);
-    eventually("nobody reads what is old", PATIENCE, || ask(&mut cluster, &home, read).code != 0);
+    std::fs::write(written, "").unwrap();
+    assert_eq!(ask(&mut cluster, &home, read).stdout, "");
+    assert_eq!(open.join().unwrap().stdout, "");
     cluster.machines().expect("machines").heal(&home);
     eventually("it is read again", PATIENCE, || ask(&mut cluster, &home, read).stdout == "2\n");
 }
@@ -525,13 +542,9 @@ fn commits_have_a_deadline_when_the_nodes_are_up_and_their_servers_confirm_nothi
     let url = cluster.url(&other, DATABASE);
     psql(&url, "CREATE TABLE item (n int)").expect(0);
     let senders = cluster.ask_server(&primary, "SELECT pid FROM pg_stat_replication");
-    let send = |name: &str| {
-        let mut kill = std::process::Command::new("sh");
-        run(kill.args(["-c", &format!("kill -{name} {}", senders.replace('\n', " "))]), PATIENCE)
-    };
-    send("STOP").expect(0);
+    signal_all("STOP", &senders);
     let insert = psql(&url, "INSERT INTO item VALUES (1)");
-    send("CONT").expect(0);
+    signal_all("CONT", &senders);
     insert.expect(2).saying("the outcome is unknown");
     eventually("it continues", PATIENCE, || psql(&url, "INSERT INTO item VALUES (2)").code == 0);
 }

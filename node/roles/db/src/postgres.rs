@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use rung_postgres::reads::session_defaults;
 use rung_postgres::{
     Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Turn, connect_as_app,
@@ -446,25 +446,22 @@ async fn relay(
     let mut canceled = place.cancellation().listen();
     let progress = progress_of(shared, database);
     let lags = AtomicBool::new(false);
-    let turn = || -> BoxFuture<'_, bool> {
-        Box::pin(async {
+    let turn = |begins: bool| -> Option<BoxFuture<'_, bool>> {
+        let replayed = async {
             let leads = place_of(shared, database).ok().and_then(|place| place.node);
             let primary = (leads, || connect(shared, database));
             let copy = (node, || connect_to_copy(shared, database));
             let is_there = progress.wait(database, primary, copy).await;
             lags.store(!is_there, Ordering::Relaxed);
             is_there
-        })
+        };
+        begins.then(|| Box::pin(replayed) as _)
     };
     let lease = lease.filter(|_| node == me);
     // Whoever finds that it is over waits, or is told by `leaves` that another one leads.
-    let held = || -> BoxFuture<'_, bool> {
-        Box::pin(async {
-            if let Some(lease) = &lease {
-                lease.held().await;
-            }
-            true
-        })
+    let held = |_| -> Option<BoxFuture<'_, bool>> {
+        let expired = lease.as_ref().filter(|lease| !lease.holds())?;
+        Some(Box::pin(expired.held().map(|()| true)))
     };
     // Where the primary is on another node, that one looks at the lease.
     let turn: Option<&Turn<'_>> = match &lease {

@@ -44,6 +44,9 @@ const RESPITE: Duration = Duration::from_secs(3);
 pub trait Group: Send + Sync + 'static {
     fn voters(&self) -> BTreeSet<NodeId>;
 
+    /// How long a primary serves reads after a majority has confirmed its term.
+    fn lease(&self) -> Duration;
+
     /// Adds an entry to the ledger, and says whether it was in time.
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>>;
 
@@ -117,10 +120,11 @@ fn can_lead(report: &Report, term: &Term, is_full: bool) -> bool {
 /// lacks anything. Gives the copy that is appointed, which is another one if that fails meanwhile.
 async fn hand_over(group: &dyn Group, ledger: &Ledger, term: &Term, to: NodeId) -> NodeId {
     let step_down = Question::StepDown { term: term.number + 1 };
-    let _ = timeout(LONG_ANSWER, group.ask(term.node, step_down)).await;
+    let may_serve =
+        !matches!(timeout(LONG_ANSWER, group.ask(term.node, step_down)).await, Ok(Ok(_)));
     loop {
         // All that are reached have the same, so the others need not be waited for.
-        let sealed = seal(group, &group.voters(), term.number + 1, Some(to)).await;
+        let sealed = seal(group, &group.voters(), term, may_serve, Some(to)).await;
         if let Some(next) = appoint(group, &sealed, ledger, term, Some(to)).await {
             return next;
         }
@@ -136,12 +140,13 @@ async fn replace(
     term: &Term,
     wish: Option<NodeId>,
     is_gone: bool,
+    may_serve: bool,
 ) -> bool {
     let mut asked = group.voters();
     if is_gone {
         asked.remove(&term.node);
     }
-    let sealed = seal(group, &asked, term.number + 1, None).await;
+    let sealed = seal(group, &asked, term, may_serve, None).await;
     appoint(group, &sealed, ledger, term, wish).await.is_some()
 }
 
@@ -171,16 +176,20 @@ struct Seals {
     floors: Vec<Place>,
 }
 
-/// Asks these copies to take nothing any more from primaries before that term. Once a majority
-/// of all does, and `heir` if there is one, the others are not waited for.
+/// Fences these replicas from the primary of `term`, and outlasts its lease if it `may_serve`.
+/// Returns once a majority of the voters is sealed, and `heir` if there is one.
 async fn seal(
     group: &dyn Group,
     asked: &BTreeSet<NodeId>,
-    term: u64,
+    term: &Term,
+    may_serve: bool,
     heir: Option<NodeId>,
 ) -> Seals {
     let voters = group.voters();
-    let ask = |node: NodeId| async move { (node, group.ask(node, Question::Seal { term }).await) };
+    let ask = |node: NodeId| async move {
+        let lease = if may_serve && node != term.node { group.lease() } else { Duration::ZERO };
+        (node, group.ask(node, Question::Seal { term: term.number + 1, lease }).await)
+    };
     let mut asked: FuturesUnordered<_> = asked.iter().map(|node| ask(*node)).collect();
     let mut seals = Seals::default();
     loop {
@@ -273,6 +282,10 @@ mod tests {
     impl Group for Promised {
         fn voters(&self) -> BTreeSet<NodeId> {
             [A, B].into()
+        }
+
+        fn lease(&self) -> Duration {
+            Duration::ZERO
         }
 
         fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {

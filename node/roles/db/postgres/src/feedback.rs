@@ -7,16 +7,57 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
 /// Also the most that this adds to a commit with `remote_write` or `remote_apply`.
 const MAX_DELAY: Duration = Duration::from_millis(5);
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
 const MAX_HELD_BYTES: usize = 4 << 10;
 /// `CopyData` with a status update. It continues with the written, flushed and replayed positions,
 /// the time, and whether a response is requested.
 const STATUS_PREFIX: &[u8] = b"d\0\0\0\x26r";
 const STATUS_BYTES: usize = 39;
+
+/// Copies the start of a standby's output until `allowed` resolves, without the positions in its
+/// status updates. The primary then keeps the connection, but counts it toward no commit.
+///
+/// `input` has already been read.
+pub async fn withhold(
+    mut input: BytesMut,
+    mut standby: impl AsyncRead + Unpin,
+    mut primary: impl AsyncWrite + Unpin,
+    allowed: impl Future<Output = ()>,
+) -> io::Result<()> {
+    tokio::pin!(allowed);
+    // The startup message has no type byte before its length.
+    let (mut type_bytes, mut last_status) = (0, Vec::new());
+    loop {
+        let length = input.get(type_bytes..).and_then(<[u8]>::first_chunk);
+        let length = length.map(|it| type_bytes + u32::from_be_bytes(*it) as usize);
+        if let Some(length) = length.filter(|it| *it <= input.len()) {
+            let mut message = input.split_to(length);
+            if message.starts_with(STATUS_PREFIX) {
+                last_status = message.to_vec();
+                message[STATUS_PREFIX.len()..][..24].fill(0);
+            }
+            primary.write_all(&message).await?;
+            primary.flush().await?;
+            type_bytes = 1;
+            continue;
+        }
+        tokio::select! {
+            biased;
+            () = &mut allowed => break,
+            read = standby.read_buf(&mut input) => if read? == 0 || input.len() > MAX_MESSAGE_BYTES {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+    primary.write_all(&[&last_status, &input[..]].concat()).await?;
+    primary.flush().await
+}
 
 /// Copies a standby's output to its primary until the standby closes it.
 pub async fn forward(
@@ -103,6 +144,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn no_position_reaches_the_primary_before_that_is_allowed(split in 0..90_usize) {
+            let login = b"\0\0\0\x08\0\x03\0\0Q\0\0\0\x06;\0";
+            let sent = [&login[..], &status(5, 5, 0), &status(9, 7, 1), b"d\0"].concat();
+            let ((allow, allowed), (_open, idle)) = (tokio::sync::oneshot::channel(), duplex(1));
+            let mut received = Vec::new();
+            let (first, rest) = (sent[..split].into(), sent[split..].chain(idle));
+            let mut relay = Box::pin(withhold(first, rest, &mut received, allowed.map(drop)));
+            prop_assert!((&mut relay).now_or_never().is_none());
+            allow.send(()).unwrap();
+            relay.now_or_never().unwrap()?;
+            let statuses = [status(0, 0, 0), status(0, 0, 1), status(9, 7, 1)].concat();
+            prop_assert_eq!(received, [&login[..], &statuses, b"d\0"].concat());
+        }
+
         #[test]
         fn all_bytes_arrive_in_order(pieces in prop::collection::vec(prop_oneof![
             4 => (0..3_u64, 0..2_u64).prop_map(|(written, flushed)| status(written, flushed, 0)),

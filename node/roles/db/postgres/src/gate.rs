@@ -44,6 +44,7 @@ struct State {
     /// Connections that have been let through and have not ended at both sides.
     through: usize,
     waiting: usize,
+    withholds_confirmations: bool,
 }
 
 /// The gate of one copy. It closes for good when it is dropped.
@@ -66,6 +67,11 @@ impl Gate {
             let way = Some(Way { term, node });
             std::mem::replace(&mut state.way, way) != way
         });
+    }
+
+    /// While this is false, new connections receive WAL but do not report its arrival.
+    pub fn allow_confirmations(&self, allowed: bool) {
+        self.state.send_modify(|state| state.withholds_confirmations = !allowed);
     }
 
     pub fn is_open(&self, term: u64) -> bool {
@@ -175,15 +181,21 @@ async fn serve(mut stream: ServerSocket, state: &watch::Sender<State>, cluster: 
             continue;
         }
         let relayed = async {
-            primary.write_all(&first).await?;
-            let (from_standby, mut to_standby) = tokio::io::split(&mut stream);
-            let (from_primary, to_primary) = tokio::io::split(&mut primary);
+            let (mut from_standby, mut to_standby) = tokio::io::split(&mut stream);
+            let (from_primary, mut to_primary) = tokio::io::split(&mut primary);
             let wal = async {
                 let mut wal = BufReader::with_capacity(WAL_BUFFER_BYTES, from_primary);
                 copy_buf(&mut wal, &mut to_standby).await?;
                 to_standby.shutdown().await
             };
-            tokio::try_join!(wal, feedback::forward(from_standby, to_primary))
+            let feedback = async {
+                let mut state = state.subscribe();
+                let allowed =
+                    async { drop(state.wait_for(|it| !it.withholds_confirmations).await) };
+                feedback::withhold(first, &mut from_standby, &mut to_primary, allowed).await?;
+                feedback::forward(from_standby, to_primary).await
+            };
+            tokio::try_join!(wal, feedback)
         };
         tokio::select! {
             // Whoever ends it knows why.

@@ -27,8 +27,9 @@ const SOCKET: &str = ".s.PGSQL.5432";
 const ROOM: u64 = 128 << 20;
 /// The server stays a standby while this file is in its data.
 const STANDBY: &str = "standby.signal";
-/// The node's file while data is rewound, and until it has what makes it a database again: the
-/// term whose primary has that, or `floor TIMELINE POSITION` until `pg_rewind` has finished.
+/// Exists from the start of a rewind until the data is consistent. It contains
+/// `floor TIMELINE POSITION`, and after `pg_rewind` a second line with the term whose WAL is needed.
+/// Rung 0.4 writes only the term then, and rebuilds a replica whose file has both.
 const JOINING: &str = "joining";
 /// The term before which the copy takes nothing.
 const PROMISE: &str = "promise";
@@ -216,28 +217,29 @@ impl Home {
         self.write(JOINING, format!("floor {} {}", floor.timeline, floor.position))
     }
 
-    /// The floor of a rewind that has not finished.
+    /// The floor of a replica that has not been consistent since its rewind began.
     pub(crate) fn rewind_floor(&self) -> Option<Place> {
         let text = fs::read_to_string(self.0.join(JOINING)).ok()?;
-        let (timeline, position) = text.strip_prefix("floor ")?.split_once(' ')?;
+        let (timeline, position) = text.lines().next()?.strip_prefix("floor ")?.split_once(' ')?;
         Some(Place { timeline: timeline.parse().ok()?, position: position.parse().ok()? })
     }
 
     /// It is one again with the log of that term.
-    pub(crate) fn end_rewind(&self, term: u64) -> Result<(), Problem> {
+    pub(crate) fn end_rewind(&self, floor: Place, term: u64) -> Result<(), Problem> {
         self.be_standby()?;
-        self.write(JOINING, term.to_string())
+        self.write(JOINING, format!("floor {} {}\n{term}", floor.timeline, floor.position))
     }
 
-    /// It has that.
+    /// Durably withdraws the floor, after which the replica may confirm commits.
     pub(crate) fn has_joined(&self) -> Result<(), Problem> {
-        remove(&self.0.join(JOINING)).map_err(self.failed())
+        let removed = remove(&self.0.join(JOINING));
+        removed.and_then(|()| File::open(&self.0)?.sync_all()).map_err(self.failed())
     }
 
     /// The term whose log makes a database of the data; 0 if it is beyond that.
     pub(crate) fn joins(&self) -> Option<u64> {
         let text = fs::read_to_string(self.0.join(JOINING)).ok()?;
-        Some(text.trim().parse().unwrap_or(0))
+        Some(text.lines().last().and_then(|term| term.parse().ok()).unwrap_or(0))
     }
 
     /// Whether there is room for a server to go on. One that ends without any may do so only
@@ -401,7 +403,9 @@ mod tests {
         assert_eq!((home.joins(), home.rewind_floor()), (Some(0), Some(floor)));
         home.finish().unwrap();
         assert!(home.is_whole());
-        home.end_rewind(3).unwrap();
+        home.end_rewind(floor, 3).unwrap();
+        assert_eq!((home.joins(), home.rewind_floor()), (Some(3), Some(floor)));
+        home.write(JOINING, "3").unwrap();
         assert!(home.joins() == Some(3) && !home.is_whole() && home.rewind_floor().is_none());
         home.has_joined().unwrap();
         assert!(home.is_whole());

@@ -2,6 +2,7 @@
 //! versions exchange these types, so their serialized names must not change.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rung_proto::NodeId;
 use rung_proto::soft::LoadedSettings;
@@ -83,6 +84,10 @@ pub enum Question {
     /// Reject WAL from primaries before `term` from now on, and return the WAL position.
     Seal {
         term: u64,
+        /// Respond only when the last report is this old, because it may have renewed the old
+        /// primary's lease. Zero if that primary is known to have stopped serving.
+        #[serde(default)]
+        lease: Duration,
     },
     /// As the primary before `term`, shut down cleanly, so that connected replicas get all WAL.
     StepDown {

@@ -92,7 +92,7 @@ pub async fn rewind(home: &Home, term: &Term, silence: Duration) -> Result<(), E
     home.begin_rewind(term.from)?;
     transfer(command, silence).await?;
     tracing::info!(role = "db", term = number, "rewound a replica");
-    Ok(home.end_rewind(number)?)
+    Ok(home.end_rewind(term.from, number)?)
 }
 
 /// Before the primary's first checkpoint on its timeline, `pg_rewind` wrongly finds nothing to do.

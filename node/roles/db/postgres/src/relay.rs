@@ -45,8 +45,9 @@ pub enum End {
     Idle,
 }
 
-/// Asked before a transaction begins: whether it can begin at this server.
-pub type Turn<'a> = dyn Fn() -> BoxFuture<'a, bool> + Send + Sync + 'a;
+/// Called before each request, with whether it begins a transaction. If it returns a future, the
+/// request waits for that, and runs on this server only if the result is true.
+pub type Turn<'a> = dyn Fn(bool) -> Option<BoxFuture<'a, bool>> + Send + Sync + 'a;
 
 /// A session in the eyes of the node between its two sides.
 #[derive(Default)]
@@ -92,7 +93,7 @@ impl Relay {
 
     /// Passes on what client and server say until one of them is gone, or `ends` resolves and
     /// the server has answered everything, or `leaves` does and the session can move. `said`
-    /// was received from the client and not passed on, also when this returns. Every transaction
+    /// was received from the client and not passed on, also when this returns. Every request
     /// waits for its `turn`, if there is one.
     pub async fn run<C, S>(
         &self,
@@ -165,10 +166,9 @@ impl Relay {
             if !said.is_empty() && self.spared.take(said, &self.memory).await {
                 continue;
             }
-            if let Some(turn) = turn
-                && !said.is_empty()
-                && self.memory().is_between()
-                && !turn().await
+            let turn = turn.filter(|_| !said.is_empty());
+            if let Some(wait) = turn.and_then(|turn| turn(self.memory().is_between()))
+                && !wait.await
             {
                 return self.memory().end();
             }

@@ -14,7 +14,7 @@ use rung_proto::soft::Reversions;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::Problem;
 use crate::cluster::Cluster;
@@ -75,6 +75,8 @@ pub struct ServerConfig {
 pub struct ServerHandle {
     report: watch::Receiver<Report>,
     heartbeat: watch::Receiver<Instant>,
+    /// When a report was last requested. A previous process may have sent one just before the start.
+    last_report: watch::Sender<Instant>,
     inbox: Inbox<ServerMessage>,
 }
 
@@ -84,7 +86,12 @@ impl ServerHandle {
     pub fn new(name: &str, config: ServerConfig) -> (Self, ChildSpec) {
         let (report, inbox) = (watch::Sender::new(Report::default()), Inbox::new(INBOX_CAPACITY));
         let heartbeat = watch::Sender::new(Instant::now());
-        let handle = Self { report: report.subscribe(), heartbeat: heartbeat.subscribe(), inbox };
+        let handle = Self {
+            report: report.subscribe(),
+            heartbeat: heartbeat.subscribe(),
+            last_report: watch::Sender::new(Instant::now()),
+            inbox,
+        };
         let spec = ChildSpec::actor_with_inbox(name, &handle.inbox, move |cx| {
             cx.spawn(beat(heartbeat.clone(), report.clone()));
             cx.spawn(follow_limits(config.database.clone(), config.settings.clone()));
@@ -112,11 +119,18 @@ impl ServerHandle {
     pub async fn answer(&self, question: Question) -> Result<Answer, RequestError> {
         if question == Question::Report {
             self.report.has_changed().map_err(|_| RequestError::NotRunning)?;
+            self.last_report.send_replace(Instant::now());
             return Ok(Answer::Report(self.current_report()));
         }
         let call =
             self.inbox.call(|reply| ServerMessage::Request(question, reply), REQUEST_TIMEOUT);
-        Ok(call.await.map_err(RequestError::no_response)??)
+        let answer = call.await.map_err(RequestError::no_response)??;
+        if let Question::Seal { lease, .. } = question {
+            // Later reports show the seal, and renew no lease.
+            let expires = *self.last_report.borrow() + lease.min(REQUEST_TIMEOUT);
+            sleep_until(expires).await;
+        }
+        Ok(answer)
     }
 }
 
@@ -232,7 +246,7 @@ impl Actor for ServerActor {
                 let life = self.interrupt().await?;
                 reply.send(match question {
                     Question::Report => Ok(Answer::Report(life.report())),
-                    Question::Seal { term } => life.seal(term, &ledger).await,
+                    Question::Seal { term, .. } => life.seal(term, &ledger).await,
                     Question::StepDown { term } => {
                         life.step_down(term).await.map(|()| Answer::SteppedDown)
                     }

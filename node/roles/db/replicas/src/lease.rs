@@ -1,4 +1,4 @@
-//! The actor that renews a primary's lease. Without the lease, the SQL port starts no transaction.
+//! The actor that renews a primary's lease. Without the lease, the SQL port forwards no request.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,6 @@ use crate::Replicas;
 use crate::member::Member;
 use crate::peers::Peers;
 
-/// The length of the lease, plus one round trip. A failover after silence takes at least 1 s.
-const DURATION: Duration = Duration::from_millis(800);
 /// How often the lease is renewed from the Raft group's heartbeats.
 const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a primary that does not lead the group polls the other replicas instead.
@@ -29,7 +27,6 @@ pub fn spec(replicas: &Replicas, member: &Member) -> ChildSpec {
         LeaseActor {
             replicas: replicas.clone(),
             peers: Peers { host: replicas.host.clone(), member: member.clone() },
-            duration: DURATION + replicas.host.settings.timing().round_trip(),
             next_poll: cx.timer(|| LeaseMessage::Poll),
             polled_term: None,
             held: false,
@@ -48,7 +45,6 @@ enum LeaseMessage {
 struct LeaseActor {
     replicas: Replicas,
     peers: Peers,
-    duration: Duration,
     next_poll: Timer,
     /// The term of the poll in progress.
     polled_term: Option<u64>,
@@ -67,7 +63,7 @@ impl Actor for LeaseActor {
             LeaseMessage::Poll => self.poll(cx),
             LeaseMessage::Polled(term, confirmed) => {
                 if let Some(began) = confirmed {
-                    self.peers.member.lease.extend(began + self.duration);
+                    self.peers.member.lease.extend(began + self.peers.lease());
                 }
                 self.polled_term.take_if(|polled| *polled == term);
                 self.next_poll.set(POLL_INTERVAL);
@@ -87,7 +83,7 @@ impl LeaseActor {
             (status.voters.len(), status.quorum_acknowledged.map(tokio::time::Instant::into_std))
         };
         if let Some(at) = if voters > 1 { acknowledged } else { Some(Instant::now()) } {
-            member.lease.extend(at + self.duration);
+            member.lease.extend(at + self.peers.lease());
         }
         member.lease.set_suspended(member.report().commits_stall);
         let holds = member.lease.holds();
@@ -105,7 +101,7 @@ impl LeaseActor {
             return;
         }
         self.polled_term = Some(term.number);
-        let (peers, duration) = (self.peers.clone(), self.duration);
+        let (peers, duration) = (self.peers.clone(), self.peers.lease());
         cx.pipe(async move {
             let began = Instant::now();
             let confirmed = timeout(duration, has_majority(&peers, term.number)).await;

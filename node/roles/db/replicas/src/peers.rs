@@ -19,6 +19,8 @@ use crate::member::Member;
 use crate::state_machine::was_applied;
 use crate::{Replicas, statements};
 
+/// The length of the lease, plus one round trip. A failover after silence takes at least 1 s.
+const LEASE: Duration = Duration::from_millis(800);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer than a server takes to shut down or to replay its WAL.
@@ -88,6 +90,10 @@ pub struct Peers {
 impl Group for Peers {
     fn voters(&self) -> BTreeSet<NodeId> {
         self.member.group.status().borrow().voters.clone()
+    }
+
+    fn lease(&self) -> Duration {
+        LEASE + self.host.settings.timing().round_trip()
     }
 
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {

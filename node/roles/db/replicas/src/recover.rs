@@ -4,6 +4,7 @@
 //! files and creates a group with itself as the only voter. The others are rebuilt from it.
 
 use std::io;
+use std::time::Duration;
 
 use rung_consensus::Consensus;
 use rung_control_plane::state::{DatabaseRecord, RecoveryRecord, ShardRecord};
@@ -57,15 +58,15 @@ impl ReplicaActor {
     ) -> Result<Acceptance, ReplicaError> {
         let (host, group) = (self.replicas.host.clone(), member.group.id());
         let home = member.home.clone();
-        let place =
-            match member.server.answer(Question::Seal { term: member.term_number() + 1 }).await {
-                Ok(Answer::Sealed(sealed)) => Some(sealed.place),
-                Err(error) if blocking(move || Ok(home.is_whole())).await? => {
-                    return Err(ReplicaError::Seal(error));
-                }
-                // It was being cloned or rewound, so no generation can begin from it.
-                _ => None,
-            };
+        let seal = Question::Seal { term: member.term_number() + 1, lease: Duration::ZERO };
+        let place = match member.server.answer(seal).await {
+            Ok(Answer::Sealed(sealed)) => Some(sealed.place),
+            Err(error) if blocking(move || Ok(home.is_whole())).await? => {
+                return Err(ReplicaError::Seal(error));
+            }
+            // It was being cloned or rewound, so no generation can begin from it.
+            _ => None,
+        };
         let applied = member.group.status().borrow().applied.map_or(0, |applied| applied.index);
         let mut ledger = member.ledger.borrow().clone();
         self.close_as_restarting().await?;

@@ -191,7 +191,7 @@ impl Coordinator {
         let (node, number) = (term.node, term.number);
         tracing::warn!(role = "db", %node, term = number, ?grace, "the primary has failed");
         let preferred = *self.config.preferred.borrow();
-        if replace(group, ledger, term, preferred, is_gone).await {
+        if replace(group, ledger, term, preferred, is_gone, grace.is_some()).await {
             self.last_healthy = Instant::now();
             if grace.is_some() {
                 self.backoff.record(self.last_healthy);

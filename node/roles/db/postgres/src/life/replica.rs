@@ -48,6 +48,9 @@ impl Life {
             while let Some(repair) = self.needed_repair(number, ledger).await? {
                 self.repair(repair, term).await?;
             }
+            // A rewound replica votes with its floor, so it must confirm nothing beyond that.
+            let is_whole = self.config.home.is_whole();
+            self.gate().await?.allow_confirmations(is_whole);
             self.gate().await?.open(number, term.node);
         }
         let lacks_log = self.run(Mode::Standby).await?.lacks_log();
@@ -69,12 +72,14 @@ impl Life {
     async fn replay(&mut self, term: u64) -> Result<(), Problem> {
         let home = self.config.home.clone();
         self.run(Mode::Standby).await?;
-        let Self { running: Some(running), report, health, tuning, .. } = self else {
+        let Self { running: Some(running), gate: Some(gate), report, health, tuning, .. } = self
+        else {
             return Err(not_running());
         };
         let admin = running.admin(&home).await?;
         // It accepts connections, so the data directory is consistent.
         home.has_joined()?;
+        gate.allow_confirmations(true);
         let (mut stall, started) = (StallTimer::default(), running.started_with().clone());
         if started.loads_citus() {
             admin.ask(crate::citus::DROP_LOGICAL_SLOTS).await?;
@@ -180,6 +185,8 @@ impl Life {
             let database = &self.config.database;
             tracing::warn!(role = "db", database, "rebuilding a replica from its primary");
         }
+        // The server has stopped, and `pg_basebackup` confirms no commits.
+        self.gate().await?.allow_confirmations(true);
         self.gate().await?.open(term.number, term.node);
         let copy_rate = self.config.copy_rate.filter(|_| !home.has_data());
         let repaired = match repair {

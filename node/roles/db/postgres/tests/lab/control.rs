@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_postgres::{Report, ServerSettings};
+use rung_postgres::{Answer, Group, Question, Report, ServerSettings};
 use rung_proto::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
@@ -25,6 +25,12 @@ impl Lab {
         let mut report = self.shared.copies.lock().unwrap()[&NodeId(number)].report();
         let done = timeout(PATIENCE, report.wait_for(matches));
         assert!(done.await.is_ok(), "n{number}: {:?}", report.borrow());
+    }
+
+    /// Polls a replica as a primary does to renew its lease.
+    pub async fn confirms_term(&self, number: u64, term: u64) -> bool {
+        let response = self.shared.ask(NodeId(number), Question::Report).await;
+        matches!(response, Ok(Answer::Report(report)) if report.is_with(term))
     }
 
     /// Stops the process that replays WAL on a standby.

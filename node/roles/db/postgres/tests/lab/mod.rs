@@ -33,6 +33,7 @@ pub use halts::Step;
 pub use load::{Load, Told};
 
 const PATIENCE: Duration = Duration::from_secs(60);
+pub const LEASE: Duration = Duration::from_millis(950);
 const DATABASE: &str = "my-app";
 
 /// What all copies share.
@@ -84,6 +85,10 @@ impl Cluster for Others {
 impl Group for Shared {
     fn voters(&self) -> BTreeSet<NodeId> {
         self.voters.borrow().clone()
+    }
+
+    fn lease(&self) -> Duration {
+        LEASE
     }
 
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {

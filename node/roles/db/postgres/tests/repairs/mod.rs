@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use rung_postgres::Doing;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::at_work;
-use crate::lab::Lab;
+use crate::lab::{LEASE, Lab};
 
 const STALL: Duration = Duration::from_secs(1);
 
@@ -71,6 +71,55 @@ async fn a_replica_that_is_being_rebuilt_or_rewound_still_helps_to_elect_a_prima
     lab.start_node(2).await;
     load.go_on_for(10).await;
     lab.check(&load.stop().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rewound_replica_votes_before_it_is_consistent() {
+    let (lab, load) = at_work(1, 10).await;
+    lab.cut(1);
+    lab.until_other(1).await;
+    lab.write_alone(1).await;
+    load.go_on_for(10).await;
+    let primary = lab.primary().await;
+    // `pg_rewind` copies this setting, which blocks the replay of the rewound server.
+    let marker = lab.home(1).path().join("joining");
+    let blocks = "while test -e ../joining; do sleep 0.1; done; false";
+    lab.ask_server(primary, &format!("ALTER SYSTEM SET restore_command = '{blocks}'")).await;
+    lab.mend(1);
+    let has_term = |text: String| text.lines().any(|line| line.parse::<u64>().is_ok());
+    let rewound = async {
+        while !std::fs::read_to_string(&marker).is_ok_and(has_term) {
+            load.go_on_for(1).await;
+        }
+    };
+    timeout(Duration::from_secs(60), rewound).await.unwrap();
+    lab.stop_node(primary).await;
+    lab.ask("SELECT 1, 1").await.unwrap();
+    lab.start_node(primary).await;
+    load.go_on_for(10).await;
+    lab.check(&load.stop().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_outlasts_a_lease_that_one_replica_still_renews() {
+    let (lab, load) = at_work(1, 10).await;
+    lab.cut(1);
+    let mut renewed = None;
+    let renews = async {
+        loop {
+            let began = Instant::now();
+            if lab.confirms_term(2, 1).await {
+                renewed = Some(began);
+            }
+            sleep(LEASE / 50).await;
+        }
+    };
+    tokio::select! {
+        () = lab.until_other(1) => {}
+        () = renews => {}
+    }
+    assert!(renewed.unwrap().elapsed() >= LEASE);
+    load.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
