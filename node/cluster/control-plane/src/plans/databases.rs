@@ -17,6 +17,8 @@ use crate::state::{AppRecord, DatabaseRecord, ShardRecord, State, StoreKind};
 pub(super) const DEFAULT_COPIES: u32 = 3;
 /// How long a hand-over may take before it is given up.
 const PROMOTE_MS: u64 = 15_000;
+/// A PostgreSQL switchover allows 25 s each for the old primary's shutdown and for replay.
+const SWITCHOVER_MS: u64 = 60_000;
 /// The format of clusters whose nodes archive databases on PostgreSQL.
 const ARCHIVES_SINCE: u32 = 6;
 /// How long the first base of an archive may take before nobody waits for it any more;
@@ -298,7 +300,7 @@ pub(super) fn promote(
             StepRecord::new(
                 format!("wait for {name} to be the primary"),
                 Work::PrimaryOn { database: database.name.clone(), shard, node: node.id },
-                PROMOTE_MS,
+                if database.kind == StoreKind::Postgres { SWITCHOVER_MS } else { PROMOTE_MS },
             ),
             forget(),
         ],
