@@ -54,6 +54,9 @@ ONLY_LONG = re.compile(
     r"mediawiki::|pretix::|unleash::|db_upgrade::|redis_jobs::|django_rails_and_laravel|capacity::"
     r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus"
 )
+# These ignored tests are measurements or child processes. The others belong to `long`.
+NOT_TESTS = ["five_hundred_nodes_converge", "measure_starts_and_restarts", "child_that_writes"]
+WITH_LONG_TESTS = ["--include-ignored", *(f"--skip={name}" for name in NOT_TESTS)]
 # No job of the slice starts later than this after the first one.
 SLICE_SECONDS = int(os.environ.get("RUNG_SLICE_SECONDS", "240"))
 # How far the slice advances with each commit. A slow machine runs about this many jobs.
@@ -243,7 +246,7 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
             clusters += cluster_jobs(program, folder, environment)
         else:
             name = f"{folder.relative_to(ROOT)} {target['kind'][0]} {target['name']}"
-            units.append(Job(name, [program], folder))
+            units.append(Job(name, [program, *(WITH_LONG_TESTS if IS_LONG else [])], folder))
     if not clusters or not units:
         sys.exit(f"{artifacts} lists no test programs; run scripts/test.sh")
     python = str(ROOT / "target/test-clients/python/bin/python")
