@@ -163,7 +163,7 @@ fn an_app_with_sixty_busy_processes_destabilises_nothing() {
     if may_raise && normal == 0 {
         let raised = threads(node).into_iter().filter(|(_, nice)| *nice < 0);
         let raised: BTreeSet<String> = raised.map(|(name, _)| name).collect();
-        let expected = [CORE, "rung-wal-0", "rung-wal-1", "rung-watchdog"];
+        let expected = [CORE, "log-writer", "rung-wal-0", "rung-wal-1", "rung-watchdog"];
         assert_eq!(raised, BTreeSet::from(expected.map(String::from)));
     }
     cluster.ctl(&["app", "rm", "spin"]).expect(0);
