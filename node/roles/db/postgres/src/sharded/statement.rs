@@ -45,7 +45,9 @@ pub(super) struct Statement {
     /// The settings must be sent again afterwards, even if it names none.
     pub unsettles: bool,
     pub is_ddl: bool,
-    /// It may write the coordinator's system catalogs, which include large objects.
+    /// Its command writes the coordinator's system catalogs.
+    pub is_catalog_command: bool,
+    /// It contains code or calls that may write them. Large objects are stored there too.
     pub writes_catalog: bool,
     pub may_copy: bool,
 }
@@ -113,7 +115,8 @@ impl Statement {
         };
         // Citus forgets the settings that were sent within a released savepoint.
         it.unsettles |= is_any(first, "release execute reset");
-        it.writes_catalog = is_any(first, CATALOG_COMMANDS) && !is_any(second, "temp temporary")
+        it.is_catalog_command = is_any(first, CATALOG_COMMANDS)
+            && !is_any(second, "temp temporary")
             || is(first, "select") && has("into");
         it.may_copy = is(first, "copy");
         if is(first, "update") && rest.clone().take(4).any(|it| is(unquoted(it), "pg_settings")) {

@@ -155,7 +155,7 @@ impl Protocol {
         };
         let needs_block = is_batch
             || !self.settings.is_empty()
-            || !statement.is_ddl && self.writes_catalog(statement);
+            || !statement.is_catalog_command && self.writes_catalog(statement);
         if allows_block && needs_block && !self.is_in_block {
             self.insert_statement("BEGIN");
             self.is_in_block = true;
@@ -180,7 +180,8 @@ impl Protocol {
         let uses_shards =
             matches!(statement.kind, Kind::Query | Kind::Standalone | Kind::Call | Kind::Commits);
         let mut texts = Vec::from_iter(uses_shards.then(|| self.settings.propagation()).flatten());
-        if uses_shards && self.writes_catalog(statement) && self.force_two_phase() {
+        let writes_catalog = statement.is_catalog_command || self.writes_catalog(statement);
+        if uses_shards && writes_catalog && self.force_two_phase() {
             texts.push(TWO_PHASE.to_owned());
         }
         texts
