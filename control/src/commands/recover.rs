@@ -6,14 +6,18 @@ use rung_proto::api::{Change, ClusterRecovered, RecoverRequest};
 use rung_proto::{Code, Failure};
 
 use super::data_centers::wait_until_judged;
-use crate::args::{ChangeOptions, ConsentOptions, Patience};
+use crate::args::{ConsentOptions, Patience};
 use crate::client::Client;
+use crate::deadline::Deadline;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::clean;
 
 /// How long to wait for suspected nodes to be declared alive or down.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than the leader waits for the replicas of a node that has just started.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(90);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(
     screen: &Screen,
@@ -42,10 +46,21 @@ pub async fn all(
         Err(failure) => return Err(failure.into()),
     }
     wait_until_judged(client, None, Instant::now() + VERDICT_TIMEOUT).await?;
-    let options =
-        ChangeOptions { dry_run: false, if_index: None, patience: Patience { timeout: None } };
-    mutation::run(screen, client, Change::RecoverStores { consent: consent.consent() }, &options)
-        .await
+    let request = mutation::request(Change::RecoverStores { consent: consent.consent() });
+    let (deadline, began) = (Deadline::start(Patience { timeout: None }), Instant::now());
+    let mut shown = String::new();
+    loop {
+        match mutation::send(screen, client, &request, deadline).await {
+            Err(failure) if failure.code == Code::Unreachable && began.elapsed() < OPEN_TIMEOUT => {
+                if shown != failure.what {
+                    shown = failure.what;
+                    screen.note(&format!("waiting: {}", clean(&shown)));
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            answer => return mutation::conclude(screen, client, answer?, deadline).await,
+        }
+    }
 }
 
 async fn recover_control(

@@ -7,6 +7,7 @@ use super::databases::{find_database, find_shard, shard_subject};
 use super::{Planned, STEP_MS, find_node};
 use crate::decisions::formats::waited_for;
 use crate::queries::databases::recovery::{Copies, missing_consent};
+use crate::queries::lifecycle::starting_member;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::operation::{NewOperation, StepRecord, Work};
@@ -40,6 +41,15 @@ pub(super) fn recover_all(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
+    for (store, number, _) in without_majority(state, view) {
+        if let Some(node) = starting_member(&store.shards[&number], state, view) {
+            let (node, store) = (state.node_name(node), &store.name);
+            let what = format!("{node} is still opening its replica of {store}/{number}");
+            return Err(Failure::new(Code::Unreachable, what)
+                .because("a recovery without that replica could lose more data than necessary")
+                .next("retry in a minute"));
+        }
+    }
     let mut planned = recover_surviving(consent, state, view)?;
     let lost = without_majority(state, view).filter(|(_, _, copies)| copies.survivors.is_empty());
     let lost: Vec<String> =

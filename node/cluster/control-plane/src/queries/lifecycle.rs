@@ -74,8 +74,7 @@ pub fn lost_members(shard: &ShardRecord, state: &State, view: &View) -> Option<V
     if !shard.founded || view.serving_primary(shard.group).is_some() {
         return None;
     }
-    let assigned = || copies(shard, state).into_iter().chain(shard.witness).collect();
-    let members = last_voters(shard, view).map_or_else(assigned, <[_]>::to_vec);
+    let members = members(shard, state, view);
     let is_lost = |node: &NodeId| match view.copy(*node, shard.group) {
         _ if !state.nodes.contains_key(node) || !view.is_up(*node) => true,
         Some(replica) => replica.state == CopyState::Broken,
@@ -83,6 +82,21 @@ pub fn lost_members(shard: &ShardRecord, state: &State, view: &View) -> Option<V
     };
     let lost: Vec<NodeId> = members.iter().copied().filter(is_lost).collect();
     (lost.len() * 2 >= members.len() || shard.recovery.is_some()).then_some(lost)
+}
+
+/// A member that has just started, and has not reported its replica's position yet.
+pub(crate) fn starting_member(shard: &ShardRecord, state: &State, view: &View) -> Option<NodeId> {
+    members(shard, state, view).into_iter().find(|node| {
+        let has_reported = view.copy(*node, shard.group).is_some_and(|it| {
+            it.last.is_some() || it.sealed.is_some() || it.state == CopyState::Broken
+        });
+        view.is_up(*node) && !has_reported && !view.is_since(*node, SETTLED_MS)
+    })
+}
+
+fn members(shard: &ShardRecord, state: &State, view: &View) -> Vec<NodeId> {
+    let assigned = || copies(shard, state).into_iter().chain(shard.witness).collect();
+    last_voters(shard, view).map_or_else(assigned, <[_]>::to_vec)
 }
 
 /// The voters in the most recent report of any replica, including those that are down.

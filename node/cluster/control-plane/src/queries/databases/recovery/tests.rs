@@ -147,6 +147,18 @@ fn all_shards_are_recovered_before_their_database_must_serve() {
 }
 
 #[test]
+fn a_recovery_of_all_stores_waits_for_a_node_that_has_just_started() {
+    let (machine, mut view) = with_copies();
+    kill(&mut view, 3);
+    view.soft.get_mut(&NodeId(1)).unwrap().databases.clear();
+    view.members.get_mut(&NodeId(1)).unwrap().since_ms = view.now_ms;
+    let all = Change::RecoverStores { consent: ACCEPTED };
+    assert_eq!(refusal(&all, &machine, &view).what, "n1 is still opening its replica of photos/0");
+    view.now_ms += crate::queries::databases::SETTLED_MS;
+    assert!(plan(&all, Prepared::default(), &machine.state, &view).unwrap().is_some());
+}
+
+#[test]
 fn nothing_is_given_up_while_a_majority_is_reachable() {
     let (machine, mut view) = with_copies();
     kill(&mut view, 1);
