@@ -42,11 +42,17 @@ fn primary(home: &Home, leads: bool) -> PathBuf {
 
 /// A program that connects as the superuser.
 pub(crate) fn program(home: &Home, name: &str, at: &Path) -> Result<Command, Problem> {
-    program_as(SUPERUSER, home, name, at)
+    program_as(SUPERUSER, home.major()?, home, name, at)
 }
 
-fn program_as(user: &str, home: &Home, name: &str, at: &Path) -> Result<Command, Problem> {
-    let program = version_of(home.major()?, &installed())?.program(name);
+pub(crate) fn program_as(
+    user: &str,
+    major: u32,
+    home: &Home,
+    name: &str,
+    at: &Path,
+) -> Result<Command, Problem> {
+    let program = version_of(major, &installed())?.program(name);
     let mut command = command(&program, account()?, home.path());
     command.args(["-U", user, "-w", "-h"]).arg(at);
     Ok(command)
@@ -125,7 +131,7 @@ async fn replace(
     consume: impl FnMut(&str) -> bool + Send + 'static,
 ) -> Result<(), Problem> {
     script.rewind().map_err(|error| Problem::because("a file", error))?;
-    let mut write = program_as(database, home, "psql", at)?;
+    let mut write = program_as(database, home.major()?, home, "psql", at)?;
     write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
     write.args(["-c", EMPTY, "-f", "-"]).env("PGOPTIONS", UNHINDERED).stdin(script);
     run_with(write, consume).await
