@@ -160,9 +160,10 @@ class CpuMeter:
             if re.fullmatch(r"cpu\d+", name) and int(name[3:]) in CPUS:
                 free += int(fields[3]) + int(fields[4])  # idle, iowait
                 total += sum(map(int, fields[:8]))
-        for stat in Path("/proc").glob("[0-9]*/stat") if self.background else []:
+        # `Path.glob` raises if a process exits during the search.
+        for pid in filter(str.isdigit, os.listdir("/proc")) if self.background else []:
             with contextlib.suppress(OSError):
-                fields = stat.read_text().rpartition(") ")[2].split()
+                fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
                 if fields and int(fields[2]) == self.background:
                     free += sum(map(int, fields[11:15]))  # its own time and its children's
         return free, total
