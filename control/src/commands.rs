@@ -129,7 +129,11 @@ pub async fn run_with(
         Command::Cdn(command) => cdn::run(screen, &client()?, command).await,
         Command::Promote { node, database, shard, consent, options } => {
             let change = Change::Promote { node, database, shard, consent: consent.consent() };
-            mutation::run(screen, &client()?, change, &options).await
+            if consent.accept_data_loss || consent.confirm_fenced {
+                recover::stores(screen, &client()?, change, &options).await
+            } else {
+                mutation::run(screen, &client()?, change, &options).await
+            }
         }
         Command::Recover { all: true, consent } => recover::all(screen, &client()?, consent).await,
         Command::Recover { all: false, consent } => recover::run(screen, &client()?, consent).await,

@@ -195,7 +195,7 @@ pub async fn fail_over(
     let deadline = Instant::now() + options.patience.timeout();
     wait_until_judged(client, Some(&dc), deadline).await?;
     let change = Change::FailOver { dc: dc.clone(), consent: consent.consent() };
-    match mutation::run(screen, client, change.clone(), options).await {
+    match recover::stores(screen, client, change.clone(), options).await {
         // The control group has lost its majority, too. It comes first.
         Err(trouble) if trouble.failure.code == Code::NoQuorum && !options.dry_run => {
             recover::run(screen, client, consent).await.map_err(|mut trouble| {
@@ -205,7 +205,7 @@ pub async fn fail_over(
                 trouble
             })?;
             let options = ChangeOptions { if_index: None, ..options.clone() };
-            mutation::run(screen, client, change, &options).await
+            recover::stores(screen, client, change, &options).await
         }
         ended => ended,
     }

@@ -4,7 +4,6 @@ use rung_proto::api::{Change, Tail, TailPage, TailReplayed, TailRequest};
 
 use crate::args::{ConsentOptions, RecoverOptions, TailCommand};
 use crate::client::Client;
-use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::text::{clean, counted};
@@ -28,7 +27,7 @@ pub async fn recover(
         from: wanted.from,
         consent: wanted.consent.consent(),
     };
-    mutation::run(screen, client, change, &wanted.options).await
+    super::recover::stores(screen, client, change, &wanted.options).await
 }
 
 pub async fn tail(screen: &Screen, client: &Client, command: TailCommand) -> Result<Exit, Trouble> {

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{Change, ClusterRecovered, RecoverRequest};
+use rung_proto::api::{Change, ChangeRequest, ClusterRecovered, RecoverRequest, Status};
 use rung_proto::{Code, Failure};
 
 use super::data_centers::wait_until_judged;
-use crate::args::{ConsentOptions, Patience};
+use crate::args::{ChangeOptions, ConsentOptions, Patience};
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::mutation;
@@ -46,12 +46,29 @@ pub async fn all(
         Err(failure) => return Err(failure.into()),
     }
     wait_until_judged(client, None, Instant::now() + VERDICT_TIMEOUT).await?;
-    let request = mutation::request(Change::RecoverStores { consent: consent.consent() });
-    let (deadline, began) = (Deadline::start(Patience { timeout: None }), Instant::now());
+    let options =
+        ChangeOptions { dry_run: false, if_index: None, patience: Patience { timeout: None } };
+    stores(screen, client, Change::RecoverStores { consent: consent.consent() }, &options).await
+}
+
+/// Runs a change that may recover stores, once the nodes have opened their replicas.
+pub async fn stores(
+    screen: &Screen,
+    client: &Client,
+    change: Change,
+    options: &ChangeOptions,
+) -> Result<Exit, Trouble> {
+    let (dry_run, if_index) = (options.dry_run, options.if_index);
+    let request = ChangeRequest { dry_run, if_index, ..mutation::request(change) };
+    let (deadline, began) = (Deadline::start(options.patience), Instant::now());
+    // An attempt that the deadline interrupts would have an unknown outcome.
+    let timeout = OPEN_TIMEOUT.min(deadline.timeout.saturating_sub(2 * RETRY_INTERVAL));
     let mut shown = String::new();
     loop {
         match mutation::send(screen, client, &request, deadline).await {
-            Err(failure) if failure.code == Code::Unreachable && began.elapsed() < OPEN_TIMEOUT => {
+            Err(failure) if failure.code == Code::Unreachable && began.elapsed() < timeout => {
+                // The code is the same if the connected node itself is down.
+                client.get::<Status>("/api/v1/status").await?;
                 if shown != failure.what {
                     shown = failure.what;
                     screen.note(&format!("waiting: {}", clean(&shown)));

@@ -41,15 +41,6 @@ pub(super) fn recover_all(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
-    for (store, number, _) in without_majority(state, view) {
-        if let Some(node) = starting_member(&store.shards[&number], state, view) {
-            let (node, store) = (state.node_name(node), &store.name);
-            let what = format!("{node} is still opening its replica of {store}/{number}");
-            return Err(Failure::new(Code::Unreachable, what)
-                .because("a recovery without that replica could lose more data than necessary")
-                .next("retry in a minute"));
-        }
-    }
     let mut planned = recover_surviving(consent, state, view)?;
     let lost = without_majority(state, view).filter(|(_, _, copies)| copies.survivors.is_empty());
     let lost: Vec<String> =
@@ -73,10 +64,11 @@ pub(super) fn recover_surviving(
 ) -> Result<Planned, Failure> {
     let (mut names, mut losses, mut parts) = (Vec::new(), Vec::new(), Vec::new());
     for (store, number, copies) in without_majority(state, view) {
+        let name = format!("{}/{number}", store.name);
         if copies.survivors.is_empty() {
+            check_opened(&name, &store.shards[&number], state, view)?;
             continue;
         }
-        let name = format!("{}/{number}", store.name);
         match recover_shard(store, number, None, consent, state, view) {
             Err(failure) if failure.code == Code::DataLoss => {
                 losses.push(format!("{name}: {}", failure.why))
@@ -101,6 +93,19 @@ pub(super) fn recover_surviving(
     new.summary = format!("recover {names}, accepting a loss of data");
     new.result = format!("recovered {names}");
     Ok(Some(new))
+}
+
+fn check_opened(
+    name: &str,
+    shard: &ShardRecord,
+    state: &State,
+    view: &View,
+) -> Result<(), Failure> {
+    let Some(node) = starting_member(shard, state, view) else { return Ok(()) };
+    let what = format!("{} is still opening its replica of {name}", state.node_name(node));
+    Err(Failure::new(Code::Unreachable, what)
+        .because("a recovery without that replica could lose more data than necessary")
+        .next("retry in a minute"))
 }
 
 /// Includes the shards whose recovery was interrupted.
@@ -153,6 +158,7 @@ pub(super) fn recover_shard(
             .because(copies.seen(state))
             .next("recovery is unnecessary; `ctl doctor` shows why the database is unavailable"));
     }
+    check_opened(&name, shard, state, view)?;
     let survivor = copies.choose(from, state)?;
     let taken = state.node_name(survivor.node);
     if !(consent.data_loss && consent.fenced) {

@@ -15,7 +15,11 @@ const ACCEPTED: Consent = Consent { data_loss: true, fenced: true };
 
 /// Three copies of a database on n1 to n3; the control group is elsewhere.
 fn with_copies() -> (Machine, View) {
-    let mut machine = cluster(&["east", "east", "east", "east", "east"]);
+    with_copies_in(&["east"; 5])
+}
+
+fn with_copies_in(dcs: &[&str]) -> (Machine, View) {
+    let mut machine = cluster(dcs);
     let verifier = "SCRAM-SHA-256$4096:c2FsdA==$c3RvcmVk:c2VydmVy".to_owned();
     let change = |change| Command::Database { database: "photos".to_owned(), change };
     machine.run(change(DatabaseCommand::Create { verifier, kind: StoreKind::Database })).unwrap();
@@ -147,15 +151,23 @@ fn all_shards_are_recovered_before_their_database_must_serve() {
 }
 
 #[test]
-fn a_recovery_of_all_stores_waits_for_a_node_that_has_just_started() {
-    let (machine, mut view) = with_copies();
-    kill(&mut view, 3);
-    view.soft.get_mut(&NodeId(1)).unwrap().databases.clear();
-    view.members.get_mut(&NodeId(1)).unwrap().since_ms = view.now_ms;
-    let all = Change::RecoverStores { consent: ACCEPTED };
-    assert_eq!(refusal(&all, &machine, &view).what, "n1 is still opening its replica of photos/0");
-    view.now_ms += crate::queries::databases::SETTLED_MS;
-    assert!(plan(&all, Prepared::default(), &machine.state, &view).unwrap().is_some());
+fn every_recovery_waits_for_a_node_that_has_just_started() {
+    let (database, shard, consent) = ("photos".to_owned(), 0, ACCEPTED);
+    for change in [
+        Change::RecoverStores { consent },
+        Change::FailOver { dc: "west".to_owned(), consent },
+        Change::Promote { node: "n2".to_owned(), database: None, shard, consent },
+        Change::RecoverDatabase { database, shard, from: None, consent },
+    ] {
+        let (machine, mut view) = with_copies_in(&["east", "east", "west", "east", "east"]);
+        kill(&mut view, 3);
+        view.soft.get_mut(&NodeId(1)).unwrap().databases.clear();
+        view.members.get_mut(&NodeId(1)).unwrap().since_ms = view.now_ms;
+        let refused = refusal(&change, &machine, &view);
+        assert_eq!(refused.what, "n1 is still opening its replica of photos/0");
+        view.now_ms += crate::queries::databases::SETTLED_MS;
+        assert!(plan(&change, Prepared::default(), &machine.state, &view).unwrap().is_some());
+    }
 }
 
 #[test]
