@@ -26,6 +26,9 @@ use crate::state::command::Command;
 use crate::state::operation::{OperationRecord, StepUpdate, Work};
 use progress::{progress, reached};
 
+/// How long a shard that may have rows blocks other operations on its database. It is then retained.
+const DROP_TIMEOUT_MS: u64 = 1_800_000;
+
 /// The next update of a running operation, or nothing while it waits.
 pub fn advance(operation: &OperationRecord, state: &State, view: &View) -> Option<StepUpdate> {
     next_update(operation, state, view).map(|update| partial_restore::adjust(operation, update))
@@ -51,6 +54,16 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         if let Some(why) = databases::rows_that_would_go(commands, state, view)
             && may_have_rows
         {
+            let waited = view.now_ms.saturating_sub(step.started_ms);
+            if step.state == StepState::Running && waited > DROP_TIMEOUT_MS {
+                let failure = Failure::new(Code::Precondition, "the shard was not removed")
+                    .because(&why)
+                    .next("resolve what `ctl doctor` reports, then run `ctl shard merge`");
+                return Some(StepUpdate {
+                    failure: Some(failure),
+                    ..update(StepState::Failed, why)
+                });
+            }
             return (step.note != why).then(|| update(StepState::Running, why));
         }
         match databases::node_removal::check_step(operation, step, state, view) {

@@ -111,6 +111,22 @@ fn a_rollback_drops_a_shard_only_when_the_others_have_all_slots() {
 }
 
 #[test]
+fn a_shard_that_does_not_become_empty_is_retained_and_can_be_merged_later() {
+    let (mut machine, mut view) = with_split();
+    for _ in 0..20 {
+        tell(["0-8191 12001-16383", "8192-12000"], view.now_ms + 200_000, &mut machine, &mut view);
+    }
+    assert_eq!(last_operation(&machine).state, OperationState::Failed);
+    assert_eq!(machine.state.databases["photos"].shards.len(), 2);
+    let change = ShardChange::Merge { shard: 1 };
+    let change = Change::Shards { database: "photos".to_owned(), change };
+    let new = plan(&change, Prepared::default(), &machine.state, &view).unwrap().unwrap();
+    machine.run(Command::StartOperation(Box::new(new))).unwrap();
+    tell(["0-16383", ""], view.now_ms, &mut machine, &mut view);
+    assert_eq!(machine.state.databases["photos"].shards.len(), 1);
+}
+
+#[test]
 fn another_copy_can_be_made_the_primary_while_rows_move() {
     let (mut machine, view) = with_split_on(&["east", "east", "east"]);
     assert_eq!(last_operation(&machine).state, OperationState::Running);
