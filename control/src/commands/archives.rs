@@ -1,9 +1,13 @@
 //! Archives of databases.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{ArchiveContent, ArchiveRequest, ArchiveSetting, Change, Consent, Status};
+use rung_proto::api::{
+    ArchiveContent, ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Status,
+};
 use rung_proto::{Code, Failure, Role};
 use tokio::time::sleep;
 
@@ -75,15 +79,37 @@ pub async fn list(screen: &Screen, client: &Client, what: &str) -> Result<(), Tr
     Ok(())
 }
 
-/// Creates a database that is not there.
-pub async fn ensure(screen: &Screen, client: &Client, database: &str) -> Result<(), Trouble> {
+fn is_postgres_dump(path: &Path) -> bool {
+    let mut magic = [0; 5];
+    // Opening a named pipe would block.
+    path.is_file()
+        && File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
+        && magic == *b"PGDMP"
+}
+
+/// Creates a missing database, on the engine that can load `backup`.
+pub async fn ensure(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+    backup: Option<&Path>,
+) -> Result<(), Trouble> {
     let status: Status = client.get("/api/v1/status").await?;
     if !names(&status.db).iter().any(|known| known == database) {
-        let change = Change::CreateDatabase { name: database.to_owned() };
+        let name = database.to_owned();
+        let change = if backup.is_some_and(is_postgres_dump) {
+            Change::CreateDatabaseOn { name, engine: Engine::Postgres }
+        } else {
+            Change::CreateDatabase { name }
+        };
         let patience = Patience { timeout: Some(CREATE) };
         let options = ChangeOptions { dry_run: false, if_index: None, patience };
         mutation::run(screen, client, change, &options).await?;
-        lead_here(screen, client, database).await?;
+        match backup {
+            // A file can be restored through a node without a replica.
+            Some(_) => lead_here_if_possible(screen, client, database).await?,
+            None => lead_here(screen, client, database).await?,
+        }
     }
     Ok(())
 }

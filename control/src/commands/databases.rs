@@ -184,7 +184,7 @@ async fn restore(
     archive: Option<PathBuf>,
     at: ArchiveMoment,
 ) -> Result<RestoreReport, Trouble> {
-    archives::ensure(screen, client, database).await?;
+    archives::ensure(screen, client, database, file.as_deref()).await?;
     let path = format!("/api/v1/databases/{}/", encode(database));
     Ok(match archive {
         Some(dir) => {

@@ -268,5 +268,8 @@ fn databases_are_backed_up_restored_and_removed_through_a_node_without_a_replica
         ctl(&["db", "restore", name, &path, "--replace"]).expect(0);
         assert_eq!(site.sum("n2", name), "1");
         ctl(&["db", "rm", name]).expect(0);
+        let new = format!("new{name}");
+        ctl(&["db", "restore", &new, &path, "--replace"]).expect(0);
+        assert_eq!(site.sum("n2", &new), "1");
     }
 }
