@@ -207,11 +207,16 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
         }
     }
     query(&url, "CREATE FUNCTION attach() RETURNS oid LANGUAGE sql AS 'SELECT lo_create(0)'");
+    let body = "LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'";
+    query(&url, &format!("CREATE FUNCTION evaluate(text) RETURNS void {body}"));
     for local in [
         "ALTER TABLE late ALTER id SET DEFAULT 1",
         "DO $$BEGIN COMMENT ON TABLE late IS 'a'; END$$",
         "SELECT lo_from_bytea(0, 'a')",
         "SELECT attach()",
+        "PREPARE p AS SELECT lo_create(0); EXECUTE p",
+        "DO $$BEGIN EXECUTE 'COM' || 'MENT ON TABLE late IS NULL'; END$$",
+        "SELECT evaluate('SELECT lo_create(0)')",
         r"\lo_import /dev/null",
     ] {
         for [first, second] in [[local, remote], [remote, local]] {
@@ -225,6 +230,12 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
     let duplicate = "DELETE FROM early; INSERT INTO t VALUES (1, 1), (1, 1)";
     commit(duplicate).expect(1).saying("ERROR:  duplicate key");
     assert_eq!(query(&url, "SELECT count(*) FROM early"), "2");
+    for default in ["lo_create(0)", "attach()"] {
+        query(&url, &format!("ALTER TABLE t ALTER n SET DEFAULT {default}::int"));
+        for write in [remote, r#"INSERT INTO public."t" VALUES (1)"#] {
+            commit(write).expect(0).saying("COMMIT PREPARED");
+        }
+    }
     let dump = run(Command::new("pg_dump").arg(&url), SOON).expect(0).stdout;
     assert!(!dump.contains("rung_two_phase"), "{dump}");
 }

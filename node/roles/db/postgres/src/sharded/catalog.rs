@@ -27,7 +27,7 @@ pub(super) struct Catalog {
     pub defaults: Vec<Name>,
     /// The settings that each function may change.
     pub setters: HashMap<Name, Vec<Name>>,
-    /// The functions that may write system catalogs.
+    /// The functions that may write system catalogs, and the tables whose defaults call them.
     pub catalog_writers: HashSet<Name>,
     /// The app may write the table that forces a two-phase commit.
     pub has_two_phase: bool,

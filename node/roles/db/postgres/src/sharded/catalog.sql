@@ -11,10 +11,16 @@ WITH RECURSIVE functions AS (
         | (?:^|[;'$]|\m(?:begin|then|else|loop)\M|--[^\n]*\n|\*/)\s*(?:re)?set\s+
           (?:local\s+|session\s+)?(?:"?([\w.]*\w)"?(?=[\s=;]|$))? $re$, 'g') found
     UNION SELECT f.name, setting FROM functions f JOIN setters s ON strpos(source, s.name) > 0
+), sources AS (
+    SELECT name, source FROM functions
+    UNION ALL SELECT DISTINCT lower(relname), lower(called[1]::oid::regproc::text)
+    FROM pg_attrdef JOIN pg_class c ON c.oid = adrelid,
+        regexp_matches(adbin::text, ':funcid ([0-9]+)', 'g') called
 ), writers AS (
-    SELECT name FROM functions WHERE source ~ $re$(?x) \m(?:lo_(?:creat|from_bytea|put|truncate|unlink)
-        | lowrite | create\s+(?!\s|temp) | (?:alter|drop|grant|revoke|refresh|comment\s+on)\s) $re$
-    UNION SELECT f.name FROM functions f JOIN writers w ON strpos(source, w.name) > 0
+    SELECT name FROM sources WHERE source ~ $re$(?x) \m(?:lo_(?:creat|from_bytea|put|truncate|unlink)
+        | lowrite | execute\M | create\s+(?!\s|temp) | (?:alter|drop|grant|revoke|refresh|comment\s+on)\s) $re$
+    UNION SELECT f.name FROM sources f JOIN writers w ON strpos(source, w.name) > 0
+        AND source ~ concat($re$(?<!\w)$re$, regexp_replace(w.name, $re$\W$re$, '.', 'g'), $re$(?!\w)$re$)
 ), tables AS MATERIALIZED (
     SELECT c.oid, relname, nspname, relrowsecurity AND relforcerowsecurity AS has_policies
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace

@@ -40,7 +40,7 @@ pub(super) struct Statement {
     pub kind: Kind,
     /// The names of the settings that it may change, or `$N` for a name in a parameter.
     pub settings: BTreeSet<(Name, Scope)>,
-    /// The words that precede a parenthesis.
+    /// The words that precede a parenthesis, and the tables whose defaults it may evaluate.
     pub calls: BTreeSet<Name>,
     /// The settings must be sent again afterwards, even if it names none.
     pub unsettles: bool,
@@ -118,7 +118,11 @@ impl Statement {
         it.is_catalog_command = is_any(first, CATALOG_COMMANDS)
             && !is_any(second, "temp temporary")
             || is(first, "select") && has("into");
+        it.writes_catalog = is(first, "execute");
         it.may_copy = is(first, "copy");
+        if is_any(first, "copy update") {
+            it.read_target(rest.clone());
+        }
         if is(first, "update") && rest.clone().take(4).any(|it| is(unquoted(it), "pg_settings")) {
             it.add_setting(UNKNOWN.as_bytes(), Scope::Session);
         }
@@ -158,6 +162,9 @@ impl Statement {
                 _ if self.is_ddl && is(word, "atomic") && is(previous, "begin") => {
                     is_in_body = !words.follows("end");
                 }
+                _ if is(word, "into") || is(word, "update") => self.read_target(words.clone()),
+                // The command is prepared or computed, so it can be anything.
+                _ if is(word, "execute") => self.writes_catalog = true,
                 _ if levels == 0 => {}
                 [quote @ (b'$' | b'\''), code @ .., _] => {
                     let tag = memchr::memchr(b'$', code).filter(|_| *quote == b'$');
@@ -187,6 +194,17 @@ impl Statement {
         self.add_setting(&name, if is_local { Scope::Transaction } else { Scope::Session });
     }
 
+    fn read_target(&mut self, mut words: Words<'_>) {
+        words.follows("only");
+        let mut table = words.next();
+        for _ in 0..2 {
+            if words.follows(".") {
+                table = words.next();
+            }
+        }
+        self.add_call(unquoted(table.unwrap_or_default()));
+    }
+
     fn read_call(&mut self, function: &[u8], arguments: Words<'_>) {
         self.writes_catalog |= is_any(function, CATALOG_FUNCTIONS);
         if is(function, "set_config") {
@@ -199,8 +217,14 @@ impl Statement {
                 _ => UNKNOWN.into(),
             };
             self.add_setting(&name, Scope::Session);
-        } else if self.calls.len() < MAX_NAMES {
-            self.calls.insert(truncated(function).to_ascii_lowercase());
+        } else {
+            self.add_call(function);
+        }
+    }
+
+    fn add_call(&mut self, name: &[u8]) {
+        if self.calls.len() < MAX_NAMES {
+            self.calls.insert(truncated(name).to_ascii_lowercase());
         }
     }
 
