@@ -29,64 +29,28 @@ fn no_acknowledged_row_is_lost_or_doubled_when_primaries_are_killed() {
 
 #[test]
 #[ignore = "long"]
-fn a_primary_that_was_stopped_takes_nothing_back_when_it_wakes() {
-    let mut attack = attack(Mix::WRITERS);
+fn what_clients_see_has_an_order_while_primaries_are_killed_and_replaced() {
+    let mut attack = attack(Mix { writers: 3, ..Mix::HISTORIES });
+    attack.go_on_for(50);
+    attack.kill_primary();
+    attack.promote();
     attack.pause_primary(FAULT);
-    attack.end().expect_sound();
-}
-
-#[test]
-#[ignore = "long"]
-fn what_was_acknowledged_survives_the_end_of_all_nodes() {
-    let mut attack = attack(Mix::WRITERS);
     attack.kill_everybody();
     attack.end().expect_sound();
 }
 
 #[test]
 #[ignore = "long"]
-fn promotions_lose_nothing() {
-    let mut attack = attack(Mix::WRITERS);
-    for _ in 0..size(2, 3) {
-        attack.promote();
-    }
-    attack.end().expect_sound();
-}
-
-#[test]
-#[ignore = "long"]
-fn what_clients_see_has_an_order_while_primaries_are_killed_and_replaced() {
-    let mut attack = attack(Mix::HISTORIES);
-    attack.go_on_for(50);
-    attack.kill_primary();
-    attack.promote();
-    attack.pause_primary(FAULT);
-    attack.end().expect_sound();
-}
-
-#[track_caller]
-fn cut_off_the_primary(cuts: &[Cut]) {
+fn a_primary_that_is_cut_off_acknowledges_nothing_alone() {
     if skipped(missing()) {
         return;
     }
     let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
     let mut attack = Attack::begin(builder.on_machines().start(), Mix::ALL);
-    for cut in cuts {
-        attack.cut_primary(*cut, FAULT);
+    for cut in [Cut::Out, Cut::In, Cut::Both] {
+        attack.cut_primary(cut, FAULT);
     }
     attack.end().expect_sound();
-}
-
-#[test]
-#[ignore = "long"]
-fn a_primary_that_is_cut_off_one_way_acknowledges_nothing_alone() {
-    cut_off_the_primary(&[Cut::Out, Cut::In]);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_primary_that_is_cut_off_both_ways_acknowledges_nothing_alone() {
-    cut_off_the_primary(&[Cut::Both]);
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn assert_sound(cluster: &Cluster, replicas: usize) {
 
 #[test]
 #[ignore = "long"]
-fn a_replica_with_a_changed_byte_that_nobody_reads_is_made_anew() {
+fn a_scrub_rebuilds_a_damaged_replica_and_replaces_a_damaged_primary() {
     let cluster = begin(2);
     let shard = cluster.shard(DATABASE, &[]).expect("the database");
     assert_sound(&cluster, 2);
@@ -89,12 +89,7 @@ fn a_replica_with_a_changed_byte_that_nobody_reads_is_made_anew() {
     assert_sound(&cluster, 2);
     let now = cluster.shard(DATABASE, &[]).expect("the database");
     assert_eq!((now.primary, now.epoch), (shard.primary, shard.epoch), "the primary went on");
-}
 
-#[test]
-#[ignore = "long"]
-fn a_primary_with_a_changed_byte_gives_the_lead_to_another_copy() {
-    let cluster = begin(2);
     let primary = cluster.primary(DATABASE, &[]);
     damage(&cluster, &primary);
     let found = cluster.ctl(&["db", "scrub", DATABASE, "--rate", "500"]).expect(1);

@@ -9,19 +9,14 @@ use rung_tests::{Cluster, eventually};
 /// The leader of the control group is cut off and healed: it leads no more, what it
 /// is asked meanwhile does not happen, and afterwards all agree.
 #[track_caller]
-fn cut_off_the_leader(cut: Cut) {
-    if skipped(missing()) {
-        return;
-    }
-    let builder = Cluster::builder().nodes(3).dcs(&["east", "west", "north"]);
-    let mut cluster = builder.on_machines().start();
+fn cut_off_the_leader(cluster: &mut Cluster, cut: Cut) {
     let old = cluster.leader();
     let other = ["n1", "n2", "n3"].into_iter().find(|node| *node != old).expect("another");
     let tokens = |cluster: &Cluster, node: &str| {
         let list = cluster.ctl_of(node, &["token", "ls", "-o", "json"]).expect(0).json();
         list.as_array().expect("a list of tokens").len()
     };
-    let before = tokens(&cluster, other);
+    let before = tokens(cluster, other);
 
     cluster.machines().expect("machines").isolate(&old, cut);
     let took = eventually("another leads", SOON, || {
@@ -41,7 +36,7 @@ fn cut_off_the_leader(cut: Cut) {
         known[0].as_ref().is_some_and(|(leader, _)| leader.is_some())
             && known.iter().all(|view| *view == known[0])
     });
-    assert_eq!(tokens(&cluster, &old), before + 1, "of two tokens one was made");
+    assert_eq!(tokens(cluster, &old), before + 1, "of two tokens one was made");
     eventually("it is alive to all", SOON, || {
         let status = cluster.status_of(other);
         status.is_some_and(|s| s.nodes.iter().all(|node| node.state == NodeState::Alive))
@@ -50,18 +45,14 @@ fn cut_off_the_leader(cut: Cut) {
 
 #[test]
 #[ignore = "long"]
-fn a_leader_that_nobody_hears_and_that_hears_nobody_leads_no_more() {
-    cut_off_the_leader(Cut::Both);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_leader_that_nobody_hears_leads_no_more() {
-    cut_off_the_leader(Cut::Out);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_leader_that_hears_nobody_leads_no_more() {
-    cut_off_the_leader(Cut::In);
+fn a_leader_that_is_cut_off_in_any_direction_is_replaced() {
+    if skipped(missing()) {
+        return;
+    }
+    let builder = Cluster::builder().nodes(3).dcs(&["east", "west", "north"]);
+    let mut cluster = builder.on_machines().start();
+    for cut in [Cut::Both, Cut::Out, Cut::In] {
+        cluster.wait_settled();
+        cut_off_the_leader(&mut cluster, cut);
+    }
 }

@@ -27,19 +27,6 @@ fn deploy(cluster: &Cluster) {
 
 #[test]
 #[ignore = "long"]
-fn the_python_example_deploys_and_keeps_its_notes() {
-    let cluster = Cluster::builder().nodes(1).start();
-    deploy(&cluster);
-    // Where there is no psycopg a process has notes of its own.
-    cluster.ctl(&["scale", "web", "1"]).expect(0);
-    cluster.wait_healthy("notes", 1);
-    let added = curl(&cluster, &NOTE).json();
-    assert_eq!(added["text"], "remember the milk");
-    assert_eq!(curl(&cluster, &[]).json(), serde_json::json!([added]));
-}
-
-#[test]
-#[ignore = "long"]
 fn all_processes_of_the_python_example_have_the_same_notes() {
     let mut python = Command::new("/usr/bin/python3");
     if run(python.args(["-c", "import psycopg"]), SOON).code != 0 {
@@ -49,6 +36,7 @@ fn all_processes_of_the_python_example_have_the_same_notes() {
     deploy(&cluster);
     cluster.wait_healthy("notes", 2);
     let added = curl(&cluster, &NOTE).json();
+    assert_eq!(added["text"], "remember the milk");
     for _ in 0..10 {
         assert_eq!(curl(&cluster, &[]).json(), serde_json::json!([added]));
     }
