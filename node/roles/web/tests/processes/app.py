@@ -94,8 +94,9 @@ class Server(http.server.ThreadingHTTPServer):
 host = os.environ.get("BIND") or os.environ["HOST"]
 if ":" in host:
     Server.address_family = socket.AF_INET6
+server = Server((host, int(os.environ["PORT"])), Handler)
 if os.environ.get("OPEN"):
     # Rung does not redirect port 0.
     socket.create_server(("0.0.0.0", 0)).detach()
 print("listening", flush=True)
-Server((host, int(os.environ["PORT"])), Handler).serve_forever()
+server.serve_forever()
