@@ -98,7 +98,7 @@ fuzz() {
 }
 
 replay() {
-    [ -d "corpus/$1" ] || { echo "$1: no inputs"; return; }
+    [ -d "corpus/$1" ] || { echo "$1 has no inputs; add some to seeds.py and run it" >&2; return 1; }
     if ! "$built/$1" -timeout=60 "corpus/$1"/* >"$TMPDIR/replay.log" 2>&1; then
         echo "$1 FAILED" >&2
         tail -n 40 "$TMPDIR/replay.log" >&2

@@ -27,6 +27,7 @@ from edge_seeds import (
     request_heads,
     response_heads,
 )
+from store_seeds import store_seeds
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -568,6 +569,8 @@ def main():
          'rung_lb_release_requests_total{app="a\\n",release="1",status="5xx"} 7\nrung_host_cpu_busy 0.5\n')
     seed("duration", "500ms", "90", "10min", "1h", "366d", "18446744073709551615s", "1.5s")
     seed("node_messages", *node_messages())
+    for target, data in store_seeds():
+        seed(target, data)
 
 
 if __name__ == "__main__":
