@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds Rung and runs its tests. See docs/how-to/run-the-tests.md.
 #
-#   scripts/test.sh                     unit tests, simulations, oracles and a failover of every store
-#   scripts/test.sh ci                  the linters, and a slice of the other cluster tests
+#   scripts/test.sh                     unit tests, simulations and a failover of every store
+#   scripts/test.sh ci                  the linters, the large suites, and a slice of the other cluster tests
 #   scripts/test.sh clusters [PATTERN]  the cluster tests, or those that match, at their quick sizes
 #   scripts/test.sh long [PATTERN]      all jobs, or those that match, with larger sizes and a random seed
 #   scripts/test.sh citus               the tests that need the Citus extension, which must be installed
@@ -18,8 +18,8 @@ export CARGO_TERM_PROGRESS_WHEN=never
 export PYTHONDONTWRITEBYTECODE=1
 [ "${1:-}" != server ] || exec python3 tests/server/main.py "${@:2}"
 unset RUNG_DATA RUNG_BIN RUNG_LOG
-# A first build leaves out what makes later ones faster: it takes time and gigabytes.
-[ -d target/debug ] || export CARGO_INCREMENTAL=0
+# Incremental data costs time and gigabytes, but changing the mode compiles every crate again.
+compgen -G 'target/debug/incremental/*' >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 case ${1:-} in
     '' | ci | clusters | citus) ;;

@@ -47,6 +47,8 @@ FAILOVERS = re.compile(
     r"db_attack::no_acknowledged_row|db_postgres::a_database_on_postgresql|queues::no_confirmed_job"
     r"|durable_redis::|files_attack::|caches::losing_a_node"
 )
+# These suites spend minutes in PostgreSQL, RabbitMQ or package managers. Every CI run has them.
+LARGE_SUITES = re.compile(r" test (copies|db|amqp)$|rung_bundle scripts")
 # Every CI run checks these promises to users, before its slice of the other cluster tests.
 PROMISES = re.compile(r"quick start|how-to|compose::|released_data::|upgrades::the_latest_release_")
 # These need tools that only `long` installs, or take longer than the whole slice.
@@ -58,7 +60,7 @@ ONLY_LONG = re.compile(
 NOT_TESTS = ["five_hundred_nodes_converge", "measure_starts_and_restarts", "child_that_writes"]
 WITH_LONG_TESTS = ["--include-ignored", *(f"--skip={name}" for name in NOT_TESTS)]
 # No job of the slice starts later than this after the first one.
-SLICE_SECONDS = int(os.environ.get("RUNG_SLICE_SECONDS", "240"))
+SLICE_SECONDS = int(os.environ.get("RUNG_SLICE_SECONDS", "180"))
 # How far the slice advances with each commit. A slow machine runs about this many jobs.
 SLICE_STEP = 7
 MIN_FREE_MEMORY = 8 << 30
@@ -88,8 +90,14 @@ class Job:
             return "citus"
         if ONLY_LONG.search(self.name):
             return "long"
+        if LARGE_SUITES.search(self.name):
+            return "ci"
         has_nodes = self.name.startswith("cluster ")
         return "ci" if has_nodes and not FAILOVERS.search(self.name) else "default"
+
+    @property
+    def is_in_slice(self) -> bool:
+        return not PROMISES.search(self.name) and not LARGE_SUITES.search(self.name)
 
     def output(self) -> str:
         return self.log.read_text(errors="replace")
@@ -247,7 +255,11 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
             clusters += cluster_jobs(program, folder, environment)
         else:
             name = f"{folder.relative_to(ROOT)} {target['kind'][0]} {target['name']}"
-            units.append(Job(name, [program, *(WITH_LONG_TESTS if IS_LONG else [])], folder))
+            command = [program, *(WITH_LONG_TESTS if IS_LONG else [])]
+            if target["name"] == "rung_bundle":
+                units.append(Job(f"{name} scripts", [*command, "::scripts::"], folder))
+                command.append("--skip=::scripts::")
+            units.append(Job(name, command, folder))
     if not clusters or not units:
         sys.exit(f"{artifacts} lists no test programs; run scripts/test.sh")
     python = str(ROOT / "target/test-clients/python/bin/python")
@@ -378,7 +390,7 @@ def main() -> int:
             sys.exit(f"test: no job matches {options.only!r}")
         optional = []
         if options.tier == "ci":
-            optional = rotated([it for it in jobs if not PROMISES.search(it.name)], count_commits())
+            optional = rotated([it for it in jobs if it.is_in_slice], count_commits())
             jobs = [job for job in jobs if job not in optional]
         runs = run_all(jobs, optional, lints if has_lints else None, fixed_jobs)
         omitted = len(known) - sum(run.job is not lints for run in runs)
