@@ -5,7 +5,7 @@ from struct import pack
 
 STATEMENTS = [
     "SELECT n, sum(v) FROM a JOIN c ON c.a = a.id WHERE t LIKE 'x%' GROUP BY n ORDER BY 2 LIMIT 3",
-    "INSERT INTO a (n, t) VALUES ($1, $2) ON CONFLICT (t) DO UPDATE SET b = true RETURNING id",
+    "INSERT INTO a (n, t) VALUES ($1, $2) ON CONFLICT (n, t) DO UPDATE SET b = true RETURNING id",
     "WITH x AS (SELECT * FROM w) UPDATE a SET j = '{}' WHERE n IN (SELECT n FROM x)",
     "BEGIN; SET LOCAL app.tenant = 1; ALTER TABLE a ADD x int; COMMIT",
     "DO $$BEGIN EXECUTE 'DROP TABLE c'; END$$",

@@ -21,9 +21,9 @@ impl RowSink for Nobody {
     }
 }
 
-const SCHEMA: &str = "CREATE TABLE a (id bigserial PRIMARY KEY, n integer, t text UNIQUE, \
+const SCHEMA: &str = "CREATE TABLE a (id bigserial PRIMARY KEY, n int NOT NULL, t text, \
     v numeric(10,2), f double precision, d date, z timestamptz, b boolean, y bytea, j jsonb, \
-    u uuid, l int[]); CREATE TABLE c (id int GENERATED ALWAYS AS IDENTITY, \
+    u uuid, l int[], UNIQUE (n, t)); CREATE TABLE c (id int GENERATED ALWAYS AS IDENTITY, \
     a bigint REFERENCES a (id)); CREATE VIEW w AS SELECT n, count(*) AS m FROM a GROUP BY n; \
     COMMENT ON TABLE a IS 'shard key: n'";
 
