@@ -58,6 +58,11 @@ impl Hold {
         self.archived = archived;
     }
 
+    /// Starts again at an installed snapshot, before which there is no log to retain.
+    pub fn reset(&mut self, snapshot: Position) {
+        *self = Self { archived: self.archived, released: Some(snapshot), ..Self::default() };
+    }
+
     pub fn applied(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_add(bytes);
         self.newest_bytes = self.newest_bytes.saturating_add(bytes);

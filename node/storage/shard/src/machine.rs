@@ -108,6 +108,7 @@ impl Machine {
             let position = store.position();
             let place = Position { term: position.epoch, index: store.durable_index() };
             *core.log() = LogPlace { durable: Some(place), given: Some(place), is_position: true };
+            core.hold().reset(place);
             Ok(position)
         });
         match replaced {

@@ -1,8 +1,8 @@
 //! What an archive needs: the log keeps what is not archived, and any copy gives it.
 
-use rung_shard::{LoggedEntries, Shard};
+use rung_shard::{First, LoggedEntries, Shard};
 
-use crate::support::{Cluster, eventually, write};
+use crate::support::{Cluster, PATIENCE, eventually, fill, id, write};
 
 async fn read(shard: &Shard, from: u64) -> Option<(usize, u64)> {
     match shard.read_log(from, 1 << 20).await.unwrap() {
@@ -58,6 +58,25 @@ async fn the_log_keeps_what_is_not_archived_and_every_copy_gives_the_same() {
     while read(&primary, 1).await.is_some() {
         assert!(std::time::Instant::now() < until, "the log is never purged");
         write(&primary, "INSERT INTO t VALUES (randomblob(6000))").await.unwrap();
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_retains_its_log_installs_a_snapshot() {
+    let (mut cluster, primary) = Cluster::start_purging().await;
+    let until = std::time::Instant::now() + PATIENCE;
+    while read(&primary, 1).await.is_some() {
+        assert!(std::time::Instant::now() < until, "the log is never purged");
+        fill(&primary, 10).await;
+    }
+    cluster.open(4, First::Open).await;
+    let replica = cluster.shard(4);
+    replica.keep_log_after(Some(0));
+    primary.group().add_learner(id(4), PATIENCE).await.unwrap();
+    for what in ["it has the snapshot", "it applies the entries that follow"] {
+        fill(&primary, 1).await;
+        eventually(what, || replica.position() == primary.position()).await;
     }
     cluster.stop().await;
 }
