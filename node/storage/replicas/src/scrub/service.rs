@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
 use rung_proto::api::{ScrubRequested, ScrubStarted};
-use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
+use rung_proto::{Code, Failure, GroupId, NodeId, encoding, soft};
 use rung_shard::{Cancel, CopyState, ReadLevel, ScrubPart, Shard};
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};
@@ -147,7 +147,16 @@ async fn answer(
         | ScrubRequest::Check { group }
         | ScrubRequest::Condemn { group, .. } => *group,
     };
-    let shard = storage.replica(group).and_then(|copy| copy.shard);
+    let (shard, problem) = storage.replica(group).map_or((None, None), |it| (it.shard, it.problem));
+    // A replica closes itself at a wrong checksum, which can be before the primary polls it.
+    if let Some((soft::CopyState::Broken, _)) = problem {
+        let damaged = PartForm { position: Vec::new(), hash: None, is_damage: true };
+        match request {
+            ScrubRequest::Part { .. } => return Ok(ScrubReply::Part(Some(damaged))),
+            ScrubRequest::Condemn { .. } => return Ok(ScrubReply::Done),
+            _ => {}
+        }
+    }
     let shard = shard.ok_or_else(|| {
         Failure::new(Code::Precondition, "this node has no replica of the database")
     })?;
