@@ -288,8 +288,9 @@ async fn start(
     let upgrades = Upgrades::open(&host, process.clone()).await;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
-    let (state, period) = (host.control.watch_state(), host.settings.timing().heartbeat() * 2);
+    let (state, period) = (host.control.watch_state(), host.settings.timing().shared_heartbeat());
     host.consensus.allow_sleep(period, move || state.borrow().format >= SHARED_HEARTBEATS_SINCE);
+    rung_storage::allow_read_leases(&host);
     let backups = Backups::new(&host)?;
     let storage = Storage::start(&host, &backups)?;
     let history = rung_history::Recorder::new(&host)?;

@@ -107,9 +107,13 @@ pub struct Options {
     /// all nodes. Higher values slow down failure detection [default: 150ms]
     #[arg(long, value_name = "DURATION")]
     pub round_trip: Option<String>,
+    /// Let primaries on this node serve current reads without a message. Turn it off if the
+    /// machine can be paused with its clock stopped [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub read_leases: Option<bool>,
     /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, advertise,
     /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk,
-    /// otlp_endpoint; under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
+    /// read_leases, otlp_endpoint; under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
     /// scrub_every, scrub_rate; under [limits]: data_threads, max_connections, max_streams,
     /// buffer_memory, app_memory
     #[arg(long, value_name = "FILE")]
@@ -157,6 +161,7 @@ pub struct SettingsFile {
     roles: Option<String>,
     cluster: Option<String>,
     round_trip: Option<String>,
+    read_leases: Option<bool>,
     cdn_disk: Option<String>,
     admin: Option<String>,
     metrics: Option<String>,
@@ -358,6 +363,10 @@ impl Options {
                 None => remembered.and_then(|known| known.cdn_disk_bytes),
             },
             limits: self.limits.settings(file.limits, remembered.map(|known| known.limits))?,
+            read_leases: self
+                .read_leases
+                .or(file.read_leases)
+                .or(remembered.and_then(|known| known.read_leases)),
             round_trip_ms: match self.round_trip.as_ref().or(file.round_trip.as_ref()) {
                 Some(given) => parse_round_trip(given)?,
                 None => remembered

@@ -4,13 +4,16 @@
     scripts/bench/bench-request.py [--bin target/release OTHER_BUILD] [--rates 17 200 inf]
 
 The app has the request mix of docs/how-to/plan-capacity.md without uploads, which the other stack
-has no store for. The app's own CPU time and memory do not count. The contenders take turns, and
-the others are idle meanwhile. Needs root, nginx, pgbouncer, postgresql, redis-server,
+has no store for. Idle time and PostgreSQL's servers count, but the app's own CPU time and memory
+do not. The contenders take turns, and the others are idle meanwhile.
+Needs root, nginx, pgbouncer, postgresql, redis-server,
 rabbitmq-server, python3-psycopg and python3-pika, and TMPDIR on a real disk.
 """
 
 import argparse
 import contextlib
+import itertools
+import os
 import re
 import statistics
 import sys
@@ -32,6 +35,8 @@ from one_site import (
 from peer_stack import stack
 
 WARMUP_SECONDS = 3
+TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
+ENGINES = ["embedded", "postgres"]
 
 
 @dataclass
@@ -39,13 +44,17 @@ class Contender:
     name: str
     balancers: list[str]
     pids: list[int]
-    # The children of a node are the app.
+    # The children of a node are the app, except for PostgreSQL.
     with_children: bool
 
     def processes(self) -> list[int]:
-        if self.with_children:
-            return [child for pid in self.pids for child in descendants(pid)]
-        return self.pids
+        found = []
+        for pid in (child for root in self.pids for child in descendants(root)):
+            with contextlib.suppress(OSError):
+                is_server = Path(f"/proc/{pid}/comm").read_text() == "postgres\n"
+                if self.with_children or is_server or pid in self.pids:
+                    found.append(pid)
+        return found
 
     def cpu(self) -> Counter[tuple[int, str]]:
         """Nanoseconds by process and thread name. Threads that have exited count as "other"."""
@@ -53,11 +62,12 @@ class Contender:
         for pid in self.processes():
             with contextlib.suppress(OSError):
                 times[pid, "other"] = time.clock_gettime_ns(~pid << 3 | 2)
+                # Keeps the time of a PostgreSQL process that has exited in the sum.
+                fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+                times[pid, "other"] += (int(fields[13]) + int(fields[14])) * TICK_NS
                 for thread in Path(f"/proc/{pid}/task").iterdir():
                     named = thread.parent.parent if self.with_children else thread
                     name = re.sub(r"-?\d*\n", "", (named / "comm").read_text())
-                    # The core runtime's threads swap these two names.
-                    name = name.replace("rung-pool", "rung-core")
                     # The core runtime's threads change their name around blocking work.
                     name = name.replace("rung-pool", "rung-core")
                     used = int((thread / "schedstat").read_text().split()[0])
@@ -75,7 +85,7 @@ class Contender:
 class Sample:
     rate: float
     p99_ms: float
-    # Milliseconds per request above idle, by process and thread name.
+    # Milliseconds per request, by process and thread name.
     costs: dict[tuple[int, str], float]
 
     @property
@@ -83,7 +93,7 @@ class Sample:
         return sum(self.costs.values())
 
 
-def measure(it: Contender, idle: dict[tuple[int, str], float], rate: float, seconds: int) -> Sample:
+def measure(it: Contender, rate: float, seconds: int) -> Sample:
     load = Load(rate)
     load.balancers = it.balancers
     with load.running():
@@ -94,7 +104,7 @@ def measure(it: Contender, idle: dict[tuple[int, str], float], rate: float, seco
     if load.failures:
         sys.exit(f"{it.name}: {len(load.failures)} requests failed")
     used.subtract(before)
-    costs = {key: (ns - idle.get(key, 0) * seconds) / 1e6 / len(times) for key, ns in used.items()}
+    costs = {key: ns / 1e6 / len(times) for key, ns in used.items()}
     return Sample(len(times) / seconds, times[len(times) * 99 // 100] * 1000, costs)
 
 
@@ -108,13 +118,12 @@ def report(it: Contender, samples: list[Sample]) -> None:
     names = {name for _, name in median.costs}
     parts = [(sum(ms for key, ms in median.costs.items() if key[1] == of), of) for of in names]
     print("   ", ", ".join(f"{of} {ms:.2f}" for ms, of in sorted(parts)[::-1] if abs(ms) >= 0.01))
-    if core := max(median.costs.get((pid, "rung-core"), 0) for pid in it.pids):
-        print(f"    the busiest node fills a core thread at {1000 / core:.0f}/s")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, nargs="+", default=[Path("target/release")])
+    parser.add_argument("--engines", nargs="+", choices=ENGINES, default=ENGINES)
     parser.add_argument("--rates", type=float, nargs="+", default=[17, float("inf")])
     parser.add_argument("--seconds", type=int, default=15, help="of each measurement")
     parser.add_argument("--rounds", type=int, default=3)
@@ -123,30 +132,27 @@ def main() -> None:
     options = parser.parse_args()
     rows, contenders = options.mib * ROWS_PER_MIB, []
     with contextlib.ExitStack() as cleanup:
-        for binaries in options.bin:
+        for engine, binaries in itertools.product(options.engines, options.bin):
             rung = cleanup.enter_context(cluster(binaries, nodes=3))
-            create_site(rung, 1, rows, uploads=False)
+            create_site(rung, 1, rows, uploads=False, engine=engine)
             wait_for("three replicas of each store", partial(rung.ctl, "can-lose", "1"))
             pids = [node.process.pid for node in rung.nodes]
-            contenders.append(Contender(str(binaries), balancers(rung), pids, False))
+            contenders.append(Contender(f"{binaries}, {engine}", balancers(rung), pids, False))
         if not options.no_stack:
             address, pids = cleanup.enter_context(stack(rows))
             contenders.append(Contender("nginx and the others", [address], pids, True))
         for it in contenders:
-            measure(it, {}, float("inf"), 1)
+            measure(it, float("inf"), 1)
         time.sleep(SETTLE_SECONDS)
         before = [it.cpu() for it in contenders]
         time.sleep(options.seconds)
-        idle = [
-            {key: (ns - was[key]) / options.seconds for key, ns in it.cpu().items()}
-            for it, was in zip(contenders, before)
-        ]
-        for it, use in zip(contenders, idle):
-            print(f"{it.name} idle: {sum(use.values()) / 1e7:.1f}% of a core")
+        for it, was in zip(contenders, before):
+            percent = (it.cpu().total() - was.total()) / options.seconds / 1e7
+            print(f"{it.name} idle: {percent:.1f}% of a core")
         for rate in options.rates:
             print(f"offered rate: {rate:.0f}", flush=True)
             rounds = [
-                [measure(it, use, rate, options.seconds) for it, use in zip(contenders, idle)]
+                [measure(it, rate, options.seconds) for it in contenders]
                 for _ in range(options.rounds)
             ]
             for it, samples in zip(contenders, zip(*rounds)):

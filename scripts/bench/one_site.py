@@ -27,7 +27,6 @@ MANIFEST = """name = "site"
 domain = "site.test"
 web = { command = "exec /usr/bin/python3 app.py", instances = 3 }
 [cdn]
-[db]
 [cache]
 [queue]
 [files]
@@ -107,11 +106,14 @@ class Load:
                     sender.result()
 
 
-def create_site(rung: Cluster, shards: int, rows: int, uploads: bool = True) -> None:
+def create_site(
+    rung: Cluster, shards: int, rows: int, uploads: bool = True, engine: str = "embedded"
+) -> None:
     folder = rung.folder / "site"
     folder.mkdir()
     shutil.copy(APP, folder / "app.py")
-    (folder / "rung.toml").write_text(f'{MANIFEST}KEYS = "{rows}"\nUPLOADS = "{uploads:d}"')
+    settings = f'KEYS = "{rows}"\nUPLOADS = "{uploads:d}"\n[db]\nengine = "{engine}"'
+    (folder / "rung.toml").write_text(MANIFEST + settings)
     rung.ctl("deploy", str(folder))
     with psycopg.connect(rung.ctl("db", "url", "site").strip(), autocommit=True) as db:
         db.execute(TABLE)

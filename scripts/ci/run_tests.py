@@ -38,9 +38,10 @@ SLOWEST = re.compile(
     r"actors::|test copies|test db|upgrades::|wagtail|autoscaling|was_paused|under_load|cluster shard|runs::failover"
     r"|storage_faults::"
 )
-# These jobs saturate the CPUs on purpose, so nothing runs beside them.
+# These jobs saturate the CPUs on purpose or count heartbeats, so nothing runs beside them.
 EXCLUSIVE = re.compile(
     r"journey|shard test simulation|busy_processes|no_request_fails_when_a_process"
+    r"|only_the_messages"
 )
 # The cluster tests of the default tier: a failover of every store.
 FAILOVERS = re.compile(
@@ -50,7 +51,9 @@ FAILOVERS = re.compile(
 # These suites spend minutes in PostgreSQL, RabbitMQ or package managers. Every CI run has them.
 LARGE_SUITES = re.compile(r" test (copies|db|amqp)$|rung_bundle scripts")
 # Every CI run checks these promises to users, before its slice of the other cluster tests.
-PROMISES = re.compile(r"quick start|how-to|compose::|released_data::|upgrades::the_latest_release_")
+PROMISES = re.compile(
+    r"quick start|how-to|compose::|released_data::|upgrades::the_latest_release_|db_reads::"
+)
 # These need tools that only `long` installs, or take longer than the whole slice.
 ONLY_LONG = re.compile(
     r"mediawiki::|pretix::|unleash::|db_upgrade::|redis_jobs::|django_rails_and_laravel|capacity::"

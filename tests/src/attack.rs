@@ -89,7 +89,8 @@ impl Attack {
         if mix.has_transfers() {
             workload::distribute_accounts(&cluster, &doors[0].write, DATABASE);
         }
-        let load = Workload::start(&doors, mix);
+        let levels = &["DEFAULT", "'current'", "'linearizable'"];
+        let load = Workload::start(&doors, Mix { levels, ..mix });
         load.go_on_for(20);
         Self {
             cluster,
@@ -347,6 +348,16 @@ impl Attack {
     pub fn end(self) -> Findings {
         let took = Duration::from_nanos(self.load.now());
         let mut records = self.load.stop();
+        for (client, node) in &records.default_readers {
+            let log = std::fs::read(self.cluster.log(node)).expect("the node's log");
+            if String::from_utf8_lossy(&log).contains("so reads may be stale") {
+                println!("{node} reported a fallback, so its default reads are not checked");
+                records.registers.retain(|it| {
+                    it.client != *client
+                        || !matches!(it.what.register, registers::Register::Read(_))
+                });
+            }
+        }
         crate::eventually("no operation goes on", SOON * 4, || {
             let status = self.cluster.status_of(&self.cluster.leader());
             status.is_some_and(|it| it.operations.iter().all(|it| it.state.is_finished()))

@@ -47,6 +47,8 @@ pub struct Mix {
     pub is_throttled: bool,
     /// Whether `rung.read` and `rung.token` mean something to the server.
     pub is_rung: bool,
+    /// The values of `rung.read` at which registers are read. The clients take turns.
+    pub levels: &'static [&'static str],
     /// How transactions on lists begin.
     pub begin: &'static str,
     /// Whether the tables are spread by their keys. There are no lists then: transactions on
@@ -76,6 +78,7 @@ impl Mix {
         pause: Duration::from_millis(10),
         is_throttled: true,
         is_rung: true,
+        levels: &["'linearizable'", "'current'"],
         begin: "BEGIN ISOLATION LEVEL SERIALIZABLE",
         is_spread: false,
     };
@@ -104,6 +107,7 @@ pub(crate) struct Shared {
     stop: AtomicBool,
     mix: Mix,
     next_client: AtomicU32,
+    register_clients: AtomicU32,
     /// Values of registers and elements of lists; never the same twice.
     next_value: AtomicI64,
     /// Operations on registers, and on lists, so far.
@@ -117,6 +121,8 @@ pub(crate) struct Shared {
 /// What clients saw.
 #[derive(Clone, Default, Debug)]
 pub struct Records {
+    /// The clients that read registers at the default level, and their nodes.
+    pub default_readers: Vec<(u32, String)>,
     pub rows: Vec<Timed<Numbered>>,
     pub registers: Vec<Timed<Keyed>>,
     pub lists: Vec<Transaction>,
@@ -229,6 +235,7 @@ impl Workload {
             begun: Instant::now(),
             stop: AtomicBool::new(false),
             mix,
+            register_clients: AtomicU32::new(0),
             next_client: AtomicU32::new(0),
             next_value: AtomicI64::new(0),
             registers_used: AtomicU64::new(0),

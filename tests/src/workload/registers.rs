@@ -43,7 +43,17 @@ pub(super) fn linearizable(door: &Door, mix: &Mix) -> Door {
 pub async fn run(shared: Arc<Shared>, door: Door) {
     let id = shared.client();
     let mut rng = Shared::rng(id);
-    let mut client = SqlClient::new(linearizable(&door, &shared.mix));
+    let Mix { levels, is_rung, .. } = shared.mix;
+    let level =
+        levels[shared.register_clients.fetch_add(1, Ordering::Relaxed) as usize % levels.len()];
+    let mut client = SqlClient::new(match level {
+        _ if !is_rung => linearizable(&door, &shared.mix),
+        "DEFAULT" => {
+            shared.record(|records| records.default_readers.push((id, door.node.clone())));
+            door
+        }
+        level => door.with_settings(&format!("SET rung.read = {level}")),
+    });
     // What this client believes is there, for its swaps.
     let mut believed = (0, 0);
     while shared.goes_on() {

@@ -31,6 +31,7 @@ mod db_isolation;
 mod db_operations;
 mod db_pooling;
 mod db_postgres;
+mod db_reads;
 mod db_recover;
 mod db_replica_reads;
 mod db_scrub;

@@ -187,7 +187,7 @@ fn a_document_put_through_one_node_is_read_through_another() {
     assert_eq!(text.expect(0).stdout, "12|1|212 555-1234\n12|2|646 555-4567\n");
     // A worker may hear of a row by a job, before the copy nearby has it.
     let level = run(Command::new("psql").args(["-X", &url, "-Atc", "SHOW rung.read"]), SOON);
-    assert_eq!(level.expect(0).stdout, "linearizable\n");
+    assert_eq!(level.expect(0).stdout, "current\n");
 }
 
 #[test]

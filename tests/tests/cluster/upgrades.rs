@@ -12,7 +12,7 @@ use rung_proto::Role;
 use rung_test_support::skip;
 use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
-use rung_tests::check::rows;
+use rung_tests::check::{registers, rows};
 use rung_tests::cluster::{SOON, binaries};
 use rung_tests::jobs::JobLoad;
 use rung_tests::load::Plan;
@@ -26,7 +26,8 @@ const AROUND: u64 = 200;
 const FIRST: &str = "84f727e";
 pub const SECOND: &str = "a995d0c";
 const THIRD: &str = "d8a6cfd";
-const LATEST: &str = "80ff9a4";
+const FOURTH: &str = "80ff9a4";
+const LATEST: &str = "57c453e";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -55,7 +56,7 @@ pub fn programs(released: &Path, to: &Path) {
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, THIRD, LATEST].into_iter().for_each(open_data_of);
+    [FIRST, SECOND, THIRD, FOURTH, LATEST].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
@@ -277,13 +278,22 @@ fn upgrade_with_every_store(rounds: usize) {
     let web = "[db]\nengine = \"postgres\"\n[cache]\n[queue]\n[redis]\n[files]";
     cluster.deploy_hello(&Hello { instances: 3, web, ..Hello::default() });
     cluster.ctl(&["scale", "lb", "3"]).expect(0);
-    cluster.ctl(&["db", "create", DATABASE]).expect(0);
+    // With a queue, default reads are current in both versions.
+    let folder = cluster.new_folder();
+    fs::create_dir(&folder).unwrap();
+    let manifest = format!(
+        "name = '{DATABASE}'\ndomain = 'orders.test'\n[web]\ninstances = 1\n\
+         command = 'exec python3 -m http.server -b $HOST $PORT'\n[db]\n[queue]"
+    );
+    fs::write(folder.join("rung.toml"), manifest).unwrap();
+    cluster.ctl(&["deploy", folder.to_str().unwrap()]).expect(0);
     let nodes = ["n3", "n2", "n1"];
-    let workloads = ["hello", DATABASE].map(|database| {
+    let with_reads = Mix { registers: 1, levels: &["DEFAULT"], ..MIX };
+    let workloads = [("hello", MIX), (DATABASE, with_reads)].map(|(database, mix)| {
         cluster.wait_serving(database, 2);
         let doors = nodes.map(|node| cluster.doors(node, database));
-        make_tables(&doors[0].write, &MIX);
-        (Workload::start(&doors, MIX), doors)
+        make_tables(&doors[0].write, &mix);
+        (Workload::start(&doors, mix), doors)
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let queue_urls = nodes.map(|node| cluster.queue_url(node, "hello"));
@@ -334,6 +344,7 @@ fn upgrade_with_every_store(rounds: usize) {
         let records = writers.stop();
         let stored = read_latest_rows(&doors[0].write).expect("the rows");
         assert_eq!(rows::check(&records.rows, &stored).faults, []);
+        assert_eq!(registers::check(&records.registers), []);
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use crate::delay::{DelayEstimate, allowance_for};
 use crate::threads::enter_core;
@@ -48,14 +48,15 @@ fn stretch_for(timeout: Duration, run_queue: u32) -> Duration {
 pub async fn monitor() {
     let cpus = count_cpus(&fs::read_to_string("/proc/stat").unwrap_or_default());
     let (started, mut estimate, mut run_queue) = (Instant::now(), DelayEstimate::default(), 0);
+    crate::ticks::ORIGIN.get_or_init(|| started);
     loop {
         for _ in 0..SAMPLES_PER_RUN_QUEUE {
-            let slept = Instant::now();
-            sleep(SAMPLE_PERIOD).await;
+            let due = crate::tick_within(SAMPLE_PERIOD);
+            sleep_until(due).await;
             // A saturated worker never parks, which is where it is otherwise raised.
             enter_core();
             let now = started.elapsed();
-            estimate.observe(now, slept.elapsed().saturating_sub(SAMPLE_PERIOD));
+            estimate.observe(now, due.elapsed());
             // The run queue announces a stall before the first one has been measured.
             let delay = estimate.delay(now).max(TIME_SLICE * run_queue);
             let micros = u32::try_from(delay.as_micros()).unwrap_or(u32::MAX);
@@ -100,7 +101,7 @@ mod tests {
         let stalls = async {
             while allowance() < Duration::from_secs(1) {
                 std::thread::sleep(SAMPLE_PERIOD * 4);
-                sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
         tokio::select! {

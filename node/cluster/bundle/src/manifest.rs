@@ -34,7 +34,7 @@ mod workers;
 
 pub use bucket::{Bucket, ExternalBucket};
 pub use cache::{Cache, CacheScope, Eviction};
-pub use db::{Db, TransactionPool};
+pub use db::{Consistency, Db, TransactionPool};
 pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
 pub use files::Files;
 pub use image::{Container, Healthcheck, Image};
@@ -234,6 +234,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.db.is_some_and(|db| db.consistency.is_some()) => 19,
             _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
             _ if self.db.is_some_and(|db| db.replica_reads) => 18,
             _ if self.env_refs.values().any(|it| it.template.is_some()) => 18,

@@ -18,10 +18,12 @@ pub struct GroupConfig {
     /// second, before it asks for votes. The first must exceed twice the heartbeat, and
     /// round trips between voters must take less than three quarters of it.
     pub election: (Duration, Duration),
-    /// The group sleeps after this long without a proposal, if [`crate::Consensus::allow_sleep`]
-    /// permits it. The next proposal then takes one more round trip, so a group with nearby voters
-    /// sleeps sooner.
+    /// The group stops its timers when it has had a working leader for this long, if
+    /// [`crate::Consensus::allow_sleep`] permits it. Proposals and reads do not wake it.
     pub sleep_after: Option<Duration>,
+    /// How long a commit waits for the next entries, before a one-way message announces it to
+    /// nearby followers. It needs [`crate::Consensus::allow_leases`]; a read barrier does not wait.
+    pub commit_delay: Option<Duration>,
     /// A snapshot is made after this many entries since the last one.
     pub snapshot_entries: u64,
     /// And after this many bytes of entries since the last one.
@@ -55,7 +57,8 @@ impl GroupConfig {
             name: name.into(),
             heartbeat: Duration::from_millis(250),
             election: (Duration::from_secs(1), Duration::from_secs(2)),
-            sleep_after: Some(Duration::from_secs(5)),
+            sleep_after: Some(Duration::from_millis(100)),
+            commit_delay: None,
             snapshot_entries: 10_000,
             snapshot_bytes: 64 << 20,
             keep_entries: 1_000,
@@ -115,6 +118,8 @@ impl GroupConfig {
             // remembers as committed may be older than what it has answered.
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
+            // `keep_beating` sends them.
+            enable_heartbeat: false,
             // Until it is known that the replica has forgotten nothing; see
             // `returning`.
             enable_elect: false,

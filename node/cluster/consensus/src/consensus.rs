@@ -21,9 +21,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::config::GroupConfig;
+use crate::contacts::Contacts;
 use crate::election_timer::{IsEnabled, SharedTimer};
 use crate::error::{OpenError, Refusal};
 use crate::group::{Group, GroupInner};
+use crate::lease::LeaseConfig;
 use crate::log::{GroupLog, drop_log, is_without_replica, mark_returning};
 use crate::message::{Request, SnapshotHeader, decode_request};
 use crate::network::{ByteStream, Network};
@@ -73,6 +75,7 @@ struct Inner {
     writers: Arc<Semaphore>,
     receivers: Semaphore,
     adaptive: OnceLock<IsEnabled>,
+    leases: OnceLock<LeaseConfig>,
     is_verified_by: OnceLock<IsVerifiedBy>,
     /// Counts the calls of [`Consensus::distrust_logs`].
     reversions: AtomicU64,
@@ -132,6 +135,7 @@ impl Consensus {
             writers: Arc::new(Semaphore::new(SNAPSHOTS_AT_ONCE)),
             receivers: Semaphore::new(SNAPSHOTS_AT_ONCE),
             adaptive: OnceLock::new(),
+            leases: OnceLock::new(),
             is_verified_by: OnceLock::new(),
             reversions: AtomicU64::new(0),
             heartbeats: OnceLock::new(),
@@ -149,7 +153,12 @@ impl Consensus {
         self.0.adaptive.get_or_init(|| is_enabled);
     }
 
-    /// Lets idle groups with adaptive elections sleep. They share one heartbeat to each peer every
+    /// Lets the groups that are opened from now on use read leases; see [`Group::leased_barrier`].
+    pub fn allow_leases(&self, config: LeaseConfig) {
+        self.0.leases.get_or_init(|| config);
+    }
+
+    /// Lets groups with adaptive elections sleep. They share one heartbeat to each peer every
     /// `period`, which must be less than half of their election timeout.
     ///
     /// `is_enabled` must be false while any node may run a version without shared heartbeats.
@@ -301,7 +310,17 @@ impl Consensus {
         )
         .map_err(failed)?;
         let runs = replica.runs();
+        let leases = self.0.leases.get().cloned();
+        // This replica may have made a promise before it was closed.
+        let followed = log.ballot().filter(|it| it.granted && it.node != shared.node);
+        if let Some((ballot, leases)) = followed.zip(leases.as_ref()) {
+            log.promise().extend(ballot.term, tokio::time::Instant::now() + leases.max);
+        }
+        let contacts = Arc::new(Contacts::new(leases, config.election_max()));
         let peers = Peers {
+            commit_delay: config.commit_delay,
+            contacts: Arc::clone(&contacts),
+            traffic: Arc::default(),
             network: Arc::clone(&shared.network),
             generation: Arc::clone(&self.0.generation),
             group: id,
@@ -334,22 +353,29 @@ impl Consensus {
             *metrics.membership_config.membership() == membership || metrics.running_state.is_err()
         };
         let reported = raft.wait(Some(FIRST_REPORT)).metrics(reports, "the first report").await;
-        let now = status_of(&reported.map_err(|error| failed(error.to_string()))?);
+        let now = status_of(&reported.map_err(|error| failed(error.to_string()))?, &contacts);
+        let (leadership_sender, leadership) = watch::channel(now.leadership());
         let (sender, status) = watch::channel(now);
         let (sender, sleep) = (Arc::new(sender), Sleep::default());
         let status_sender = Arc::downgrade(&sender);
         let returns = Return::new(log.clone(), returning.clone());
-        tokio::spawn(keep_beating(raft.clone(), status.clone(), sleep.clone(), config.heartbeat));
+        tokio::spawn(keep_beating(
+            raft.clone(),
+            leadership.clone(),
+            sleep.clone(),
+            config.heartbeat,
+        ));
         let timer = adaptive.map(|is_enabled| SharedTimer::new(config.election, is_enabled));
         let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
         tokio::spawn(turns.run(raft.clone(), status.clone(), sleep.clone()));
         if timer.is_some() {
             let (peers, sleep, lease) = (peers.clone(), sleep.clone(), config.election_max());
-            tokio::spawn(yield_without_quorum(raft.clone(), status.clone(), peers, sleep, lease));
+            let (raft, status, leadership) = (raft.clone(), status.clone(), leadership.clone());
+            tokio::spawn(yield_without_quorum(raft, status, leadership, peers, sleep, lease));
         }
         // The other tasks of a stopped group must wake to exit.
         let (stopped, tasks) = (
-            watch_group(raft.clone(), returns, sender, snapshot_due, sleep.clone()),
+            watch_group(raft.clone(), returns, sender, leadership_sender, snapshot_due, contacts),
             sleep.clone(),
         );
         tokio::spawn(stopped.map(move |()| tasks.revoke_lease()));
@@ -362,6 +388,8 @@ impl Consensus {
             waiting: Semaphore::new(config.max_waiting),
             waiting_bytes: Semaphore::new(config.max_waiting_bytes),
             config,
+            metrics: raft.metrics(),
+            leadership,
             raft,
             peers,
             log,
@@ -497,12 +525,12 @@ impl Consensus {
         if let Some(heartbeats) = self.0.heartbeats.get()
             && let Request::SharedHeartbeat { list, groups } = header.request
         {
-            let answer = heartbeats.receive(self, from, list, groups);
+            let answer = heartbeats.receive(self, from, list, groups, header.lease_ms);
             return Ok(ready(Ok(Bytes::from(encoding::encode(&answer)))).boxed());
         }
         let group = self.group(header.group).ok_or(Refusal::UnknownGroup(header.group))?;
         Ok(async move {
-            let answer = group.answer(from, header.request, entries).await?;
+            let answer = group.answer(from, header.request, entries, header.lease_ms).await?;
             Ok(Bytes::from(encoding::encode(&answer)))
         }
         .boxed())

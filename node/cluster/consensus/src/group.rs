@@ -7,17 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, ForwardReason, LinearizableReadError, RaftError,
-};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use openraft::impls::EmptyNode;
-use openraft::metrics::WaitError;
-use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
-use openraft::{ChangeMembers, Raft, ServerState};
+use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState};
 use rung_proto::{GroupId, NodeId};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -25,22 +21,21 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::config::GroupConfig;
 use crate::election_timer::{ElectionTimer, SharedTimer};
 use crate::entry;
-use crate::error::{ChangeError, ProposeError, ReadError, Refusal};
+use crate::error::{ChangeError, ProposeError, Refusal};
 use crate::log::GroupLog;
 use crate::message::{Answer, Ballot, Request};
 use crate::peer::Peers;
 use crate::raft_types::{RaftEntry, Types, log_id, position};
+use crate::read::{Proof, Read};
 use crate::replica::{self, Replica, Unused};
 use crate::returning::Returning;
 use crate::sleep::Sleep;
 use crate::snapshot_store::SnapshotStore;
 use crate::state_machine::Landing;
-use crate::status::GroupStatus;
+use crate::status::{GroupStatus, Leadership};
 
 /// Between two questions to a replica that does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// The timeout of the first attempt to confirm a read. It doubles with each further one.
-const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A proposal that was committed and applied on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -59,6 +54,8 @@ pub(crate) struct GroupInner {
     pub(crate) node: NodeId,
     pub(crate) config: GroupConfig,
     pub(crate) raft: Raft<Types, Replica>,
+    pub(crate) metrics: crate::watch::Receiver<RaftMetrics<Types>>,
+    pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) peers: Peers,
     pub(crate) log: GroupLog,
     pub(crate) store: SnapshotStore,
@@ -108,6 +105,11 @@ impl Group {
         self.0.status.clone()
     }
 
+    /// Like [`Group::status`], for watchers that commits should not wake.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.0.leadership.clone()
+    }
+
     /// Proposes an entry and waits until it is committed and applied here. Only
     /// the leader can propose. The answer comes when a quorum has the entry on
     /// its disks.
@@ -132,7 +134,8 @@ impl Group {
         let _turn = inner.waiting.try_acquire().map_err(|_| ProposeError::Overloaded)?;
         let _room =
             inner.waiting_bytes.try_acquire_many(size).map_err(|_| ProposeError::Overloaded)?;
-        if timeout_at(until, self.wake()).await.is_err() {
+        let renewal = self.renew_raft_lease(inner.config.election_max() * 7 / 8);
+        if timeout_at(until, renewal).await.is_err() || self.has_lost_quorum() {
             return Err(self.no_quorum());
         }
         let write = inner.raft.client_write(entry::proposal(&payload));
@@ -172,87 +175,6 @@ impl Group {
         Ok(())
     }
 
-    /// Waits until everything that was committed when this was called is
-    /// applied here, so that a read of the state machine after it is
-    /// linearizable. On a follower or learner the leader is asked. Returns the
-    /// index that the read will have seen at least.
-    ///
-    /// # Errors
-    /// When the leader, or its quorum, does not answer in time.
-    pub async fn read_barrier(&self, deadline: Duration) -> Result<u64, ReadError> {
-        let until = Instant::now() + deadline;
-        let index = match self.read_index(deadline).await {
-            Err(ReadError::NotLeader { leader: Some(leader) }) if leader != self.0.node => {
-                let left = until.saturating_duration_since(Instant::now());
-                self.read_index_of(leader, left).await?
-            }
-            other => other?,
-        };
-        let Some(index) = index else { return Ok(0) };
-        self.wait_until_applied(index, until).await?;
-        Ok(index)
-    }
-
-    /// openraft releases a waiting read only when a follower responds, so the read is stranded if
-    /// the leader becomes the only voter meanwhile. A new attempt then succeeds at once.
-    async fn read_index(&self, deadline: Duration) -> Result<Option<u64>, ReadError> {
-        let (until, mut timeout) = (Instant::now() + deadline, FIRST_READ_TIMEOUT);
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            match self.try_read_index(timeout.min(left), left).await {
-                Err(ReadError::Deadline) if timeout < left => timeout *= 2,
-                result => return result,
-            }
-        }
-    }
-
-    /// openraft waits up to `deadline`, so that an earlier `timeout` is not a lack of quorum.
-    async fn try_read_index(
-        &self,
-        timeout: Duration,
-        deadline: Duration,
-    ) -> Result<Option<u64>, ReadError> {
-        let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);
-        match tokio::time::timeout(timeout, self.0.raft.get_read_linearizer(option)).await {
-            Err(_) => Err(ReadError::Deadline),
-            Ok(Ok(linearizer)) => Ok(Some(linearizer.read_log_id().index())),
-            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
-                Err(ReadError::NotLeader { leader: known_leader(to.leader_id) })
-            }
-            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(error)))) => {
-                Err(ReadError::NoQuorum(error.to_string()))
-            }
-            Ok(Err(RaftError::Fatal(fatal))) => Err(ReadError::Stopped(fatal.to_string())),
-        }
-    }
-
-    async fn read_index_of(
-        &self,
-        leader: NodeId,
-        deadline: Duration,
-    ) -> Result<Option<u64>, ReadError> {
-        match self.0.peers.read_index(leader, deadline).await {
-            Ok(Answer::ReadAt(index)) => Ok(index),
-            Ok(Answer::NotLeader(leader)) => Err(ReadError::NotLeader { leader }),
-            Ok(other) => Err(ReadError::NoQuorum(format!("{other:?}"))),
-            Err(error) => Err(ReadError::NoQuorum(error)),
-        }
-    }
-
-    pub(crate) async fn wait_until_applied(
-        &self,
-        index: u64,
-        until: Instant,
-    ) -> Result<(), ReadError> {
-        let left = until.saturating_duration_since(Instant::now());
-        let wait = self.0.raft.wait(Some(left));
-        match wait.applied_index_at_least(Some(index), "a read").await {
-            Ok(_) => Ok(()),
-            Err(WaitError::Timeout(..)) => Err(ReadError::Deadline),
-            Err(WaitError::ShuttingDown) => Err(ReadError::Stopped("it was closed".to_owned())),
-        }
-    }
-
     /// Lets a node follow the group without voting. It must have opened the
     /// group itself. Returns when the change is committed, not when the node has
     /// caught up: see [`Group::wait_until_caught_up`].
@@ -261,7 +183,9 @@ impl Group {
     /// Only the leader can do this.
     pub async fn add_learner(&self, node: NodeId, deadline: Duration) -> Result<(), ChangeError> {
         let change = self.0.raft.add_learner(node.0, EmptyNode {}, false);
-        self.changed(tokio::time::timeout(deadline, self.wake().then(|()| change)).await)
+        self.changed(
+            tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
+        )
     }
 
     /// Removes a node that follows without voting.
@@ -275,7 +199,9 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let members = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
         let change = self.0.raft.change_membership(members, false);
-        self.changed(tokio::time::timeout(deadline, self.wake().then(|()| change)).await)
+        self.changed(
+            tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
+        )
     }
 
     /// Makes exactly these nodes the voters, by way of a joint membership. New
@@ -292,7 +218,9 @@ impl Group {
     ) -> Result<(), ChangeError> {
         let voters: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
         let change = self.0.raft.change_membership(voters, false);
-        self.changed(tokio::time::timeout(deadline, self.wake().then(|()| change)).await)
+        self.changed(
+            tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
+        )
     }
 
     fn changed<T>(
@@ -393,7 +321,9 @@ impl Group {
         if to == self.0.node {
             return Ok(());
         }
-        timeout_at(until, self.wake()).await.map_err(|_| ChangeError::OutcomeUnknown)?;
+        timeout_at(until, self.prepare_proposal())
+            .await
+            .map_err(|_| ChangeError::OutcomeUnknown)?;
         self.0.sleep.begin_transfer(self.0.log.newest_vote_term());
         let asked = self.0.raft.trigger().transfer_leader(to.0).await;
         asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))?;
@@ -480,12 +410,21 @@ impl Group {
         }
     }
 
+    /// Promises the leader of `term` not to vote for `millis` after `received`, if it can.
+    pub(crate) fn promise(&self, term: u64, received: Instant, millis: u32) -> bool {
+        let duration = Duration::from_millis(millis.into());
+        self.0.peers.contacts.leases.as_ref().is_some_and(|leases| duration <= leases.max)
+            && !self.abstains()
+            && self.0.log.promise().extend(term, received + duration)
+    }
+
     /// Works on a request of another replica.
     pub(crate) async fn answer(
         &self,
         from: NodeId,
         request: Request,
         entries: Vec<RaftEntry>,
+        lease_ms: Option<u32>,
     ) -> Result<Answer, Refusal> {
         let raft = &self.0.raft;
         let stopped = |error: RaftError<Types>| Refusal::Stopped(error.to_string());
@@ -520,10 +459,17 @@ impl Group {
                     entries,
                     leader_commit: commit.map(log_id),
                 };
-                raft.append_entries(rpc).await.map(append_answer).map_err(stopped)
+                let received = Instant::now();
+                let answer = raft.append_entries(rpc).await.map(append_answer).map_err(stopped)?;
+                let promises = answer == Answer::Appended
+                    && lease_ms.is_some_and(|millis| self.promise(ballot.term, received, millis));
+                Ok(if promises { Answer::Promised } else { answer })
             }
             Request::Vote { ballot, last, transfer } => {
                 speaks_for_itself(from, &ballot)?;
+                if transfer {
+                    self.0.log.promise().release(ballot.term.saturating_sub(1));
+                }
                 let rpc = vote_request(ballot, last, transfer);
                 raft.vote(rpc).await.map(|vote| vote_answer(&vote)).map_err(stopped)
             }
@@ -536,19 +482,21 @@ impl Group {
                 speaks_for_itself(from, &ballot)?;
                 self.update_timer(ElectionTimer::waive);
                 self.0.sleep.revoke_lease();
+                if to != from {
+                    self.0.log.promise().release(ballot.term);
+                }
                 let rpc = TransferLeaderRequest::new(ballot.into(), to.0, last.map(log_id));
                 let answer = raft.handle_transfer_leader(rpc).await;
                 let answer = answer.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;
                 Ok(transfer_answer(answer))
             }
             Request::ReadIndex { deadline_ms } => {
-                let deadline = Duration::from_millis(u64::from(deadline_ms));
-                match self.read_index(deadline).await {
-                    Ok(index) => Ok(Answer::ReadAt(index)),
-                    Err(ReadError::NotLeader { leader }) => Ok(Answer::NotLeader(leader)),
-                    Err(ReadError::Stopped(why)) => Err(Refusal::Stopped(why)),
-                    Err(ReadError::NoQuorum(_) | ReadError::Deadline) => Ok(Answer::NoQuorum),
-                }
+                self.answer_read(from, Read::new(Proof::Quorum, None), deadline_ms).await
+            }
+            Request::LastCommit { deadline_ms, term, leased } => {
+                let proof = if leased { Proof::Lease } else { Proof::Responses };
+                let read = Read::new(proof, term.map(|term| (from, term)));
+                self.answer_read(from, read, deadline_ms).await
             }
             Request::IsComplete { deadline_ms } => {
                 let deadline = Duration::from_millis(u64::from(deadline_ms));

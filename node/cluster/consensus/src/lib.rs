@@ -13,14 +13,15 @@
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 mod applied_log;
-mod clock;
 mod closed;
 mod config;
 mod consensus;
+mod contacts;
 mod election_timer;
 mod entry;
 mod error;
 mod group;
+mod lease;
 mod log;
 mod memberships;
 mod mesh;
@@ -29,6 +30,7 @@ mod network;
 mod peer;
 mod quorum_loss;
 mod raft_types;
+mod read;
 mod receive;
 mod replica;
 mod report;
@@ -44,8 +46,8 @@ mod snapshot_format;
 mod snapshot_store;
 mod state_machine;
 mod status;
+mod traffic;
 mod turns;
-mod unopposed;
 mod watch;
 
 pub use applied_log::AppliedLog;
@@ -55,6 +57,7 @@ pub use consensus::{Consensus, ConsensusConfig};
 pub use entry::{EntryError, check_entry};
 pub use error::{ChangeError, OpenError, ProposeError, ReadError, Refusal};
 pub use group::{Applied, Group};
+pub use lease::LeaseConfig;
 pub use mesh::{MeshNetwork, SNAPSHOT_STREAM};
 pub use message::{MAX_REQUEST, MessageError, check_request};
 pub use network::{ByteStream, Network, NetworkError};
@@ -64,4 +67,4 @@ pub use snapshot_format::{SnapshotDamage, check_snapshot};
 pub use state_machine::{
     Arrival, Committed, Landed, Landing, OwnCopy, SnapshotSource, StateMachine,
 };
-pub use status::{GroupRole, GroupStatus, Position};
+pub use status::{GroupRole, GroupStatus, Leadership, Position};

@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::entry;
+use crate::lease::Promise;
 use crate::message::Ballot;
 use crate::raft_types::{
     RaftEntry, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote, Types, log_id, position,
@@ -55,6 +56,8 @@ struct Known {
     committed: Option<RaftLogId>,
     committed_is_written: bool,
     purged: Option<RaftLogId>,
+    /// The last membership entry that was appended since the log was opened.
+    membership: Option<RaftLogId>,
 }
 
 struct Inner {
@@ -64,6 +67,7 @@ struct Inner {
     known: Mutex<Known>,
     damage: OnceLock<String>,
     was_dropped: bool,
+    promise: Promise,
 }
 
 /// A group's log in the node's write-ahead log. Clones share it.
@@ -195,10 +199,29 @@ impl GroupLog {
             committed: committed.map(log_id),
             committed_is_written: true,
             purged: purged.map(log_id),
+            membership: None,
         };
         let (known, damage) = (Mutex::new(known), OnceLock::new());
         let was_dropped = value(&state.meta, key::RETURNING)?.unwrap_or(false);
-        Ok(Self(Arc::new(Inner { wal, group, append_bytes, known, damage, was_dropped })))
+        let promise = Promise::default();
+        Ok(Self(Arc::new(Inner { wal, group, append_bytes, known, damage, was_dropped, promise })))
+    }
+
+    pub(crate) fn promise(&self) -> &Promise {
+        &self.0.promise
+    }
+
+    /// The last commit, if it is of `term` and neither the vote nor the membership has changed.
+    /// Raft's metrics can lag behind both.
+    pub(crate) fn commit_as_leader(
+        &self,
+        term: u64,
+        membership: &RaftStoredMembership,
+    ) -> Option<Position> {
+        let known = self.known();
+        let appended = known.membership.filter(|it| it.leader_id.term == term);
+        let is_unchanged = known.vote?.leader_id.term == term && appended <= *membership.log_id();
+        known.committed.as_ref().map(position).filter(|it| is_unchanged && it.term == term)
     }
 
     /// Whether the log was dropped once, and had not returned when it was opened.
@@ -401,13 +424,7 @@ impl RaftLogReader<Types> for GroupLog {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        let max_bytes = self.0.append_bytes;
-        let entries = self.read(start, end, max_bytes).await?;
-        if !entries.is_empty() {
-            // No earlier response can confirm a request with entries, so it keeps its real time.
-            crate::clock::end_backdating();
-        }
-        Ok(entries)
+        self.read(start, end, self.0.append_bytes).await
     }
 
     async fn entries_stream<RB>(
@@ -457,6 +474,11 @@ impl RaftLogStorage<Types> for GroupLog {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
+        let term = vote.leader_id.term;
+        if vote.committed {
+            self.0.promise.release(term.saturating_sub(1));
+        }
+        self.0.promise.wait_to_vote(term).await;
         self.write(vec![set(key::VOTE, &Ballot::from(vote))]).await?;
         self.remember_vote(*vote);
         Ok(())
@@ -484,6 +506,9 @@ impl RaftLogStorage<Types> for GroupLog {
         let mut written = Vec::new();
         let (mut piece, mut bytes) = (Vec::new(), 0);
         for RaftEntry { log_id, payload } in entries {
+            if matches!(payload, openraft::EntryPayload::Membership(_)) {
+                self.known().membership = Some(log_id);
+            }
             let payload = entry::to_bytes(&payload);
             if bytes + payload.len() > WRITE_BYTES && !piece.is_empty() {
                 let entries = std::mem::take(&mut piece);

@@ -80,6 +80,11 @@ impl Network for MeshNetwork {
         .boxed()
     }
 
+    fn post(&self, to: NodeId, body: Bytes) {
+        // Heartbeats repair a loss.
+        let _ = self.mesh.post(to, Lane::Control, self.service, body);
+    }
+
     fn open_stream(
         &self,
         to: NodeId,

@@ -128,6 +128,13 @@ pub(crate) enum Request {
     },
     /// Does every quorum include the replica, so that it has every commit? Since cluster format 18.
     HasEveryCommit,
+    /// Like `ReadIndex`, but the sender confirms the leader of `term`, and with `leased` the
+    /// leader may rely on its lease. Since cluster format 19.
+    LastCommit {
+        deadline_ms: u32,
+        term: Option<u64>,
+        leased: bool,
+    },
 }
 
 /// What it answers.
@@ -149,6 +156,9 @@ pub(crate) enum Answer {
     // The groups that did not confirm the leader, and whether each is open on the node.
     SharedHeartbeat { unconfirmed: Vec<(GroupId, bool)> },
     UnknownList,
+    // Like `Appended`, with the promise that the header requested.
+    Promised,
+    LastCommit(Position),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -156,6 +166,9 @@ pub(crate) struct Header {
     pub generation: Generation,
     pub group: GroupId,
     pub request: Request,
+    /// How long a follower that accepts the request should not vote. Since cluster format 19.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u32>,
 }
 
 /// What precedes the bytes of a snapshot on its stream.
@@ -255,7 +268,7 @@ mod tests {
             commit: previous,
             entries: u32::try_from(entries.len()).unwrap(),
         };
-        (Header { generation: Generation(1), group: GroupId(4), request }, entries)
+        (Header { generation: Generation(1), group: GroupId(4), request, lease_ms: None }, entries)
     }
 
     proptest! {

@@ -49,6 +49,11 @@ pub trait Network: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>>;
 
+    /// Like [`Network::call`], for a message that needs no response and may be lost.
+    fn post(&self, to: NodeId, body: Bytes) {
+        tokio::spawn(self.call(to, body, Duration::from_secs(1)));
+    }
+
     /// Opens a stream to `to`, which hands `header` and its end of the stream to
     /// its [`crate::Consensus::serve_stream`].
     fn open_stream(

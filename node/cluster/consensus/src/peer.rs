@@ -27,14 +27,15 @@ use openraft::raft::{
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Sleep, sleep};
 
-use crate::clock::backdated;
+use crate::contacts::{Contacts, Stamp};
 use crate::message::{Answer, Ballot, Header, Request, SnapshotHeader, encode_request};
 use crate::network::{ByteStream, Network, NetworkError};
 use crate::raft_types::{RaftEntry, RaftLogId, RaftVote, Types, log_id, position};
 use crate::replica::{LiveSnapshot, RaftSnapshot, SnapshotData};
 use crate::snapshot_store::blocking;
+use crate::traffic::{Kind, Traffic};
 
 /// The largest answer at the end of a snapshot's stream, in bytes.
 pub(crate) const MAX_STREAM_ANSWER: u32 = 4 << 10;
@@ -53,19 +54,28 @@ pub(crate) struct Peers {
     /// Whether heartbeats are paused, so that the followers can elect another leader.
     pub is_muted: Arc<AtomicBool>,
     pub is_verified_by: Option<crate::reversion::IsVerifiedBy>,
+    pub commit_delay: Option<Duration>,
+    pub contacts: Arc<Contacts>,
+    pub traffic: Arc<Traffic>,
 }
 
 /// One replica's connection to another.
 pub(crate) struct Peer {
     peers: Peers,
     to: NodeId,
+    /// Whether it carries only heartbeats, whose responses do not advance replication.
+    is_for_heartbeats: bool,
 }
 
 impl RaftNetworkFactory<Types> for Peers {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Peer {
-        Peer { peers: self.clone(), to: NodeId(target) }
+        Peer { peers: self.clone(), to: NodeId(target), is_for_heartbeats: false }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> Peer {
+        Peer { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -118,31 +128,65 @@ impl Peers {
             let error = NetworkError::Unreachable(to, "it has not verified this node".to_owned());
             return std::future::ready(Err(rpc_error(&error))).boxed();
         }
-        let deadline = match request {
-            // These carry the deadline of a caller.
-            Request::ReadIndex { .. } | Request::IsComplete { .. } => deadline,
-            _ => deadline + rung_sched::allowance(),
-        };
-        let header = Header { generation: self.generation(), group: self.group, request };
-        let body = encode_request(&header, entries);
-        let answer = self.network.call(to, body, deadline);
-        async move {
-            let bytes: Bytes = answer.await.map_err(|error| rpc_error(&error))?;
-            decode_answer(&bytes)
+        match request {
+            Request::Append { ballot, .. } => {
+                let (contacts, sent) = (Arc::clone(&self.contacts), self.contacts.stamp(to));
+                let record = move |answer: &Rpc<Answer>| {
+                    let sent = match answer {
+                        Ok(Answer::Promised) => sent,
+                        Ok(Answer::Appended | Answer::AppendedUpTo(_) | Answer::Conflict) => {
+                            sent.without_lease()
+                        }
+                        _ => return,
+                    };
+                    contacts.record(to, ballot.term, sent, is_heartbeat);
+                };
+                let call = self.exchange(to, request, entries, Some(sent), deadline);
+                return call.inspect(record).boxed();
+            }
+            // The receiver releases its promise.
+            Request::Transfer { ballot, to: successor, .. } if successor != ballot.node => {
+                let mut state = self.contacts.state();
+                state.released_term = state.released_term.max(Some(ballot.term));
+            }
+            _ => {}
         }
-        .boxed()
+        self.exchange(to, request, entries, None, deadline).boxed()
     }
 
-    /// Asks the leader which index a linearizable read must have seen.
-    pub(crate) async fn read_index(
+    pub(crate) fn exchange(
         &self,
-        leader: NodeId,
+        to: NodeId,
+        request: Request,
+        entries: &[RaftEntry],
+        stamp: Option<Stamp>,
         deadline: Duration,
-    ) -> Result<Answer, String> {
-        let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
-        self.call(leader, Request::ReadIndex { deadline_ms }, &[], deadline)
-            .await
-            .map_err(|error| error.to_string())
+    ) -> impl Future<Output = Rpc<Answer>> + use<> {
+        let deadline = match request {
+            // These carry the deadline of a caller.
+            Request::ReadIndex { .. } | Request::LastCommit { .. } | Request::IsComplete { .. } => {
+                deadline
+            }
+            _ => deadline + rung_sched::allowance(),
+        };
+        let (kind, traffic) = (Kind::of(&request), Arc::clone(&self.traffic));
+        traffic.count(kind);
+        let answer = self.network.call(to, self.encode(request, entries, stamp), deadline);
+        async move {
+            let bytes: Bytes = answer.await.map_err(|error| rpc_error(&error))?;
+            traffic.count(kind);
+            decode_answer(&bytes)
+        }
+    }
+
+    /// Encodes a request that is about to be sent, and records the commit that it announces.
+    fn encode(&self, request: Request, entries: &[RaftEntry], stamp: Option<Stamp>) -> Bytes {
+        if let Request::Append { commit, .. } = request {
+            let mut state = self.contacts.state();
+            state.announced = state.announced.max(commit);
+        }
+        let (generation, lease_ms) = (self.generation(), stamp.and_then(|it| it.lease_ms));
+        encode_request(&Header { generation, group: self.group, request, lease_ms }, entries)
     }
 
     /// Ends this leader's lease on a follower. It is a transfer to the leader itself, so it
@@ -173,7 +217,7 @@ fn append_request(rpc: &AppendEntriesRequest<Types>) -> Request {
 
 fn append_response(answer: Answer) -> Rpc<AppendEntriesResponse<Types>> {
     Ok(match answer {
-        Answer::Appended => AppendEntriesResponse::Success,
+        Answer::Appended | Answer::Promised => AppendEntriesResponse::Success,
         Answer::AppendedUpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(log_id)),
         Answer::Conflict => AppendEntriesResponse::Conflict,
         Answer::Higher(ballot) => AppendEntriesResponse::HigherVote(ballot.into()),
@@ -296,6 +340,28 @@ impl RaftNetworkV2<Types> for Peer {
 }
 
 impl Peer {
+    /// How long a commit waits for the next entries, if a one-way message announces it then.
+    fn commit_delay(&self) -> Option<Duration> {
+        let contacts = &self.peers.contacts;
+        let delay = self.peers.commit_delay.filter(|_| contacts.has_lease_protocol())?;
+        Some(if contacts.round_trip(self.to) < NEARBY { delay } else { HELD })
+    }
+
+    fn announce_commit(&self, request: &AppendEntriesRequest<Types>) {
+        let Self { peers, to, .. } = self;
+        let known = peers.contacts.state().peers.get(to).and_then(|it| it.known_commit);
+        if known < request.leader_commit.as_ref().map(position) {
+            peers.traffic.count(Some(Kind::Commit));
+            peers.network.post(*to, peers.encode(append_request(request), &[], None));
+        }
+    }
+
+    /// Whether to acknowledge this heartbeat locally; see [`crate::Group::prepare_proposal`].
+    fn skips_heartbeat(&self) -> bool {
+        let mut state = self.peers.contacts.state();
+        state.peers.get_mut(&self.to).is_some_and(|it| std::mem::take(&mut it.skips_heartbeat))
+    }
+
     /// `limit` applies to each step, because the whole transfer takes as long as its size requires.
     async fn send_snapshot(
         &self,
@@ -373,7 +439,6 @@ struct UnderWay {
     previous: Option<RaftLogId>,
     last: Option<RaftLogId>,
     sent: Sent,
-    sent_at: Instant,
 }
 
 /// Messages with entries, several under way, answered in their order.
@@ -394,6 +459,8 @@ struct Pipeline<'s, S> {
 /// learn it from the next ones. A message by itself, and its answer, cost as much as those
 /// that carry entries, and while something is written the next entries are seldom later.
 const HELD: Duration = Duration::from_millis(1);
+/// Beyond this round trip, a reader on the follower would lose time by requesting the commit.
+const NEARBY: Duration = Duration::from_millis(5);
 
 impl<S> Pipeline<'_, S>
 where
@@ -430,15 +497,15 @@ where
     /// the messages are queued in their order.
     fn send_more(&mut self, context: &mut Context<'_>) {
         while self.under_way.len() < self.peer.peers.window {
-            let time = self.commit_only_timestamp();
             let Some(input) = &mut self.input else { break };
-            match backdated(time, || input.poll_next_unpin(context)) {
+            match input.poll_next_unpin(context) {
                 Poll::Pending => break,
                 Poll::Ready(None) => self.input = None,
                 // The next one says what it says.
                 Poll::Ready(Some(request)) if self.says_only_what_is_committed(&request) => {
                     let until = self.held.take().map(|(_, until)| until);
-                    let until = until.unwrap_or_else(|| Box::pin(sleep(HELD)));
+                    let delay = || self.peer.commit_delay().unwrap_or(HELD);
+                    let until = until.unwrap_or_else(|| Box::pin(sleep(delay())));
                     self.held = Some((request, until));
                 }
                 Poll::Ready(Some(request)) => {
@@ -449,7 +516,9 @@ where
         }
         if let Some((request, mut until)) = self.held.take() {
             let is_due = self.input.is_none() || until.poll_unpin(context).is_ready();
-            if is_due && self.under_way.len() < self.peer.peers.window {
+            if is_due && self.peer.commit_delay().is_some() {
+                self.peer.announce_commit(&request);
+            } else if is_due && self.under_way.len() < self.peer.peers.window {
                 self.push(&request, context);
             } else {
                 self.held = Some((request, until));
@@ -457,30 +526,25 @@ where
         }
     }
 
-    /// The send time of the first pending request whose response would confirm a commit-only
-    /// request taken now. See [`crate::clock`].
-    fn commit_only_timestamp(&self) -> Option<Instant> {
-        let last = self.under_way.back()?.last;
-        self.under_way.iter().find(|request| request.last >= last).map(|request| request.sent_at)
-    }
-
     fn says_only_what_is_committed(&self, request: &AppendEntriesRequest<Types>) -> bool {
         request.entries.is_empty() && self.last.is_some() && request.prev_log_id == self.last
     }
 
     fn push(&mut self, request: &AppendEntriesRequest<Types>, context: &mut Context<'_>) {
-        let sent_at = Instant::now();
         let sent = self.send(request, context);
         let last = request.entries.last().map(|entry| entry.log_id);
         self.last = last.or(self.last);
         let (previous, last) = (request.prev_log_id, last.or(request.prev_log_id));
-        self.under_way.push_back(UnderWay { previous, last, sent, sent_at });
+        self.under_way.push_back(UnderWay { previous, last, sent });
     }
 
     fn send(&self, request: &AppendEntriesRequest<Types>, context: &mut Context<'_>) -> Sent {
+        if self.peer.is_for_heartbeats && self.peer.skips_heartbeat() {
+            return Sent::Answered(Ok(Answer::Appended));
+        }
         // Whoever sends a heartbeat waits for less. A message without entries on a busy
         // stream may come to its turn behind many that have some.
-        let Peer { peers, to } = self.peer;
+        let Peer { peers, to, .. } = self.peer;
         let deadline = peers.append_deadline;
         let mut call = peers.call(*to, append_request(request), &request.entries, deadline);
         match call.poll_unpin(context) {

@@ -16,8 +16,9 @@ use tokio::time::{Instant, sleep};
 use crate::peer::Peers;
 use crate::raft_types::Types;
 use crate::replica::Replica;
+use crate::report::until_leader;
 use crate::sleep::Sleep;
-use crate::status::{GroupRole, GroupStatus};
+use crate::status::{GroupStatus, Leadership};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
@@ -41,21 +42,21 @@ fn phase(silence: Duration, lease: Duration, allowance: Duration) -> Phase {
 /// Pauses and resumes this leader's heartbeats until the group stops.
 pub(crate) async fn yield_without_quorum(
     raft: Raft<Types, Replica>,
-    mut status: watch::Receiver<GroupStatus>,
+    status: watch::Receiver<GroupStatus>,
+    mut leadership: watch::Receiver<Leadership>,
     peers: Peers,
     group_sleep: Sleep,
     lease: Duration,
 ) {
-    let matters = |now: &GroupStatus| now.is_leader() || matches!(now.role, GroupRole::Stopped(_));
     let (mut term, mut contact, mut previous) = (None, Instant::now(), Phase::Heartbeats);
     loop {
         if !status.borrow().is_leader() {
             peers.is_muted.store(false, Ordering::Relaxed);
         }
-        let now = match status.wait_for(matters).await {
-            Ok(now) if now.is_leader() => now.clone(),
-            _ => return,
-        };
+        if !until_leader(&mut leadership).await {
+            return;
+        }
+        let now = status.borrow().clone();
         if term.replace(now.term) != Some(now.term) || now.voters.iter().eq(&now.leader) {
             contact = Instant::now();
         }

@@ -10,19 +10,20 @@ use openraft::{Raft, RaftMetrics, ServerState};
 use rung_proto::NodeId;
 use tokio::sync::{Notify, watch};
 
+use crate::contacts::Contacts;
 use crate::group::known_leader;
 use crate::raft_types::{Types, position};
 use crate::replica::Replica;
 use crate::returning::Return;
 use crate::sleep::Sleep;
-use crate::status::{GroupRole, GroupStatus};
+use crate::status::{GroupRole, GroupStatus, Leadership};
 
 fn node_ids(ids: impl Iterator<Item = u64>) -> BTreeSet<NodeId> {
     ids.map(NodeId).collect()
 }
 
 /// What the protocol reports, as our users see it.
-pub(crate) fn status_of(metrics: &RaftMetrics<Types>) -> GroupStatus {
+pub(crate) fn status_of(metrics: &RaftMetrics<Types>, contacts: &Contacts) -> GroupStatus {
     let membership = metrics.membership_config.membership();
     let voters = node_ids(membership.voter_ids());
     let role = match (&metrics.running_state, metrics.state) {
@@ -53,28 +54,28 @@ pub(crate) fn status_of(metrics: &RaftMetrics<Types>) -> GroupStatus {
         snapshot: metrics.snapshot.as_ref().map(position),
         purged: metrics.purged.as_ref().map(position),
         matched,
-        quorum_acknowledged: metrics.last_quorum_acked.map(|time| time.into_inner().0),
+        quorum_acknowledged: contacts.quorum_time(metrics),
     }
+}
+
+/// Waits until this node leads. Returns false when the group has stopped.
+pub(crate) async fn until_leader(leadership: &mut watch::Receiver<Leadership>) -> bool {
+    let matters = |it: &Leadership| matches!(it.role, GroupRole::Leader | GroupRole::Stopped(_));
+    leadership.wait_for(matters).await.is_ok_and(|it| it.role == GroupRole::Leader)
 }
 
 /// Has a leader tell its followers that it lives, until the group ends.
 pub(crate) async fn keep_beating(
     raft: Raft<Types, Replica>,
-    mut status: watch::Receiver<GroupStatus>,
+    mut leadership: watch::Receiver<Leadership>,
     sleep: Sleep,
     every: Duration,
 ) {
-    let matters =
-        |status: &GroupStatus| status.is_leader() || matches!(status.role, GroupRole::Stopped(_));
-    loop {
-        match status.wait_for(matters).await {
-            Ok(status) if status.is_leader() => {}
-            _ => return,
-        }
+    while until_leader(&mut leadership).await {
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }
-        tokio::time::sleep(every).await;
+        tokio::time::sleep_until(rung_sched::tick_within(every)).await;
         sleep.until_awake().await;
     }
 }
@@ -85,14 +86,19 @@ pub(crate) async fn watch_group(
     raft: Raft<Types, Replica>,
     mut returns: Return,
     status: Arc<watch::Sender<GroupStatus>>,
+    leadership: watch::Sender<Leadership>,
     snapshot_due: Arc<Notify>,
-    sleep: Sleep,
+    contacts: Arc<Contacts>,
 ) {
+    let publish_leadership = || {
+        let now = status.borrow().leadership();
+        leadership.send_if_modified(|known| std::mem::replace(known, now) != *known);
+    };
     let mut metrics = raft.metrics();
     loop {
         let (mut now, complete) = {
             let report = metrics.borrow_and_update();
-            (status_of(&report), returns.is_due(&report))
+            (status_of(&report, &contacts), returns.is_due(&report))
         };
         let stopped = matches!(now.role, GroupRole::Stopped(_));
         if complete {
@@ -102,15 +108,15 @@ pub(crate) async fn watch_group(
                 Err(error) => tracing::warn!(%error, "cannot re-enable elections on a replica"),
             }
         }
-        let acknowledged = now.quorum_acknowledged.filter(|_| now.is_leader() && !now.changing);
-        sleep.record_round_trip(acknowledged.map(|sent_at| sent_at.elapsed()));
-        status.send_modify(|status| {
-            // openraft does not know of shared heartbeats.
+        status.send_if_modified(|status| {
+            // A shared heartbeat may have been confirmed meanwhile.
             if now.is_leader() && now.term == status.term && !now.changing {
                 now.quorum_acknowledged = now.quorum_acknowledged.max(status.quorum_acknowledged);
             }
-            std::mem::swap(status, &mut now);
+            status.quorum_acknowledged = now.quorum_acknowledged;
+            std::mem::replace(status, now) != *status
         });
+        publish_leadership();
         if stopped {
             return;
         }
@@ -119,6 +125,7 @@ pub(crate) async fn watch_group(
             changed = metrics.changed() => if changed.is_err() {
                 let why = "it was closed".to_owned();
                 status.send_modify(|status| status.role = GroupRole::Stopped(why));
+                publish_leadership();
                 return;
             },
             () = snapshot_due.notified() => {

@@ -1,6 +1,6 @@
 //! One heartbeat from a node to each peer, for all the sleeping groups that it leads.
 //!
-//! The heartbeat names each group with its term and last entry, so a group that is closed, deposed
+//! The heartbeat names each group with its term and a recent commit, so a group that is closed, deposed
 //! or lost in a restart drops out of it. The receiver caches the list, and later heartbeats carry
 //! only its random ID.
 
@@ -16,6 +16,7 @@ use rung_proto::{GroupId, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use crate::consensus::Consensus;
+use crate::contacts::Stamp;
 use crate::election_timer::IsEnabled;
 use crate::group::Group;
 use crate::message::{Answer, Request};
@@ -24,10 +25,8 @@ use crate::status::Position;
 
 /// The maximum number of unanswered heartbeats to one peer.
 const MAX_IN_FLIGHT: usize = 16;
-/// While a node leads more awake groups, as after a failover, they sleep ten times sooner.
-const MANY_AWAKE: usize = 16;
 
-/// Sleeping groups, each with the term and index of its last entry.
+/// Sleeping groups, each with the term and index of a recent commit.
 pub(crate) type GroupList = Vec<(GroupId, u64, u64)>;
 
 /// The last list that each peer sent, with its ID.
@@ -41,6 +40,7 @@ impl HeartbeatReceiver {
         from: NodeId,
         list: u64,
         groups: Option<GroupList>,
+        lease_ms: Option<u32>,
     ) -> Answer {
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(groups) = groups {
@@ -52,7 +52,9 @@ impl HeartbeatReceiver {
         let (now, mut unconfirmed) = (Instant::now(), Vec::new());
         for &(id, term, index) in groups {
             match consensus.group(id) {
-                Some(group) if group.follow_asleep(now, from, Position { term, index }) => {}
+                Some(group)
+                    if group.follow_asleep(now, from, Position { term, index })
+                        && lease_ms.is_none_or(|millis| group.promise(term, now, millis)) => {}
                 group => unconfirmed.push((id, group.is_some())),
             }
         }
@@ -73,7 +75,7 @@ struct Response {
     from: NodeId,
     list: u64,
     groups: Arc<GroupList>,
-    sent_at: Instant,
+    sent: Stamp,
     answer: Option<Answer>,
 }
 
@@ -82,7 +84,6 @@ struct Response {
 pub(crate) struct HeartbeatSender {
     peers: BTreeMap<NodeId, Peer>,
     responses: FuturesUnordered<BoxFuture<'static, Response>>,
-    awake_leaders: usize,
 }
 
 impl HeartbeatSender {
@@ -108,23 +109,19 @@ impl HeartbeatSender {
             let now = Instant::now();
             let stall = Some(now - due).filter(|late| *late > period).unwrap_or_default();
             self.sweep(&consensus.groups(), now, stall, is_enabled());
-            due = now + period;
+            due = rung_sched::tick_within(period);
         }
     }
 
     fn sweep(&mut self, groups: &[Group], now: Instant, stall: Duration, is_enabled: bool) {
-        let divisor = if std::mem::take(&mut self.awake_leaders) > MANY_AWAKE { 10 } else { 1 };
         let mut lists: BTreeMap<NodeId, (&Group, GroupList)> = BTreeMap::new();
         for group in groups {
             let inner = &*group.0;
-            let idle_time =
+            let sleep_after =
                 inner.config.sleep_after.filter(|_| is_enabled && inner.timer.is_some());
-            let last = group.update_sleep(now, stall, idle_time.map(|time| time / divisor));
+            let last = group.update_sleep(now, stall, sleep_after);
+            let Some(Position { term, index }) = last else { continue };
             let status = inner.status.borrow();
-            let Some(Position { term, index }) = last else {
-                self.awake_leaders += usize::from(status.is_leader());
-                continue;
-            };
             for node in status.voters.iter().chain(&status.learners).filter(|it| **it != inner.node)
             {
                 lists.entry(*node).or_insert((group, Vec::new())).1.push((group.id(), term, index));
@@ -132,12 +129,12 @@ impl HeartbeatSender {
         }
         self.peers.retain(|node, _| lists.contains_key(node));
         for (node, (first, groups)) in lists {
-            self.send(node, first, groups, now);
+            self.send(node, first, groups);
         }
     }
 
     /// Sends with the network and the timeouts of the `first` group.
-    fn send(&mut self, to: NodeId, first: &Group, groups: GroupList, sent_at: Instant) {
+    fn send(&mut self, to: NodeId, first: &Group, groups: GroupList) {
         let peer = self.peers.entry(to).or_default();
         if *peer.groups != groups {
             peer.list = Runtime::thread_rng().next_u64();
@@ -149,17 +146,18 @@ impl HeartbeatSender {
         let (list, groups) = (peer.list, Arc::clone(&peer.groups));
         let request =
             Request::SharedHeartbeat { list, groups: (!peer.has_list).then(|| groups.to_vec()) };
-        let call = first.0.peers.call(to, request, &[], first.config().election_max());
+        let (peers, sent) = (&first.0.peers, first.0.peers.contacts.stamp(to));
+        let call = peers.exchange(to, request, &[], Some(sent), first.config().election_max());
         let in_flight = Arc::clone(&peer.in_flight);
         let response = call.map(move |answer| {
             drop(in_flight);
-            Response { from: to, list, groups, sent_at, answer: answer.ok() }
+            Response { from: to, list, groups, sent, answer: answer.ok() }
         });
         self.responses.push(response.boxed());
     }
 
     fn handle(&mut self, consensus: &Consensus, response: Response) {
-        let Response { from, list, groups, sent_at, answer: Some(answer) } = response else {
+        let Response { from, list, groups, sent, answer: Some(answer) } = response else {
             return;
         };
         if let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.list == list) {
@@ -170,13 +168,10 @@ impl HeartbeatSender {
         for &(id, term, _) in groups.iter() {
             let Some(group) = consensus.group(id) else { continue };
             match unconfirmed.get(&id) {
-                None => group.confirm_asleep(from, term, sent_at),
+                None => group.confirm_asleep(from, term, sent),
                 // A Raft heartbeat updates that replica or deposes this leader. If the group's
                 // queue is full, the next response triggers another attempt.
-                Some(true) => {
-                    let trigger = group.0.raft.trigger();
-                    let _ = tokio::task::unconstrained(trigger.heartbeat()).now_or_never();
-                }
+                Some(true) => group.send_heartbeats(),
                 Some(false) => {}
             }
         }

@@ -21,6 +21,8 @@ mod founding;
 mod idle;
 #[cfg(test)]
 mod late_responses;
+#[cfg(test)]
+mod leases;
 mod links;
 #[cfg(test)]
 mod machine;

@@ -1,29 +1,27 @@
-//! The sleep of one idle group.
+//! The sleep of a group that has a working leader.
 //!
 //! A sleeping group runs no timer, and [`crate::shared_heartbeat`] replaces its heartbeats.
 //! openraft does not see those, so this module applies its rules for them: a replica that has
-//! recent contact grants no vote and does not campaign. Commits and linearizable reads never rely
-//! on a shared heartbeat.
+//! recent contact grants no vote and does not campaign. Proposals and reads need no timer, so
+//! they do not wake the group.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::{AsyncRuntime as _, RaftMetrics, ServerState};
+use openraft::metrics::WaitError;
+use openraft::{AsyncRuntime as _, Instant as _, RaftMetrics, ServerState};
 use rand::RngExt as _;
 use rung_proto::NodeId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::contacts::Stamp;
 use crate::group::Group;
 use crate::message::Answer;
 use crate::raft_types::Types;
 use crate::runtime::Runtime;
 use crate::status::{GroupRole, GroupStatus, Position};
-
-/// Waking costs a round trip, so a leader stays awake for this many after a proposal.
-const AWAKE_ROUND_TRIPS: u32 = 100;
 
 /// Whether a replica sleeps, shared by its tasks. Its lock is taken before that of the status.
 #[derive(Clone, Default)]
@@ -40,16 +38,35 @@ struct State {
     lease: Duration,
     /// A follower's random election timeout, which starts when the lease ends.
     timeout: Duration,
-    /// On the leader: the last entry, and since when the group has been unused.
-    idle: Option<(Position, Instant)>,
-    /// On the leader: the send time of the last shared heartbeat that each node confirmed.
-    confirmed: BTreeMap<NodeId, Instant>,
-    /// When the sleep ended, until openraft's own lease is known to be valid again.
+    /// Present on a working leader.
+    progress: Option<Progress>,
+    /// When the last sleep ended.
     woke_at: Option<Instant>,
     /// The term in which this leader began a leadership transfer.
     transfer_term: Option<u64>,
-    /// On the leader: the shortest round trip to a quorum of the current voters.
-    round_trip: Option<Duration>,
+}
+
+/// How a leader's log advances, sampled once per shared heartbeat.
+#[derive(Clone, Copy)]
+struct Progress {
+    since: Instant,
+    applied: Position,
+    /// When an entry was last applied, or none was pending.
+    advanced_at: Instant,
+    /// The entry that shared heartbeats name. It changes only when the log has rested for a
+    /// period, so healthy followers know it to be committed.
+    listed: Position,
+}
+
+impl Progress {
+    fn sample(previous: Option<Self>, applied: Position, is_pending: bool, now: Instant) -> Self {
+        match previous.filter(|it| it.applied.term == applied.term) {
+            None => Self { since: now, applied, advanced_at: now, listed: applied },
+            Some(it) if it.applied != applied => Self { applied, advanced_at: now, ..it },
+            Some(it) if is_pending => it,
+            Some(it) => Self { advanced_at: now, listed: applied, ..it },
+        }
+    }
 }
 
 impl Sleep {
@@ -72,17 +89,10 @@ impl Sleep {
     }
 
     fn end(&self, state: &mut State) {
-        state.idle = None;
         if std::mem::take(&mut state.is_asleep) {
             state.woke_at = Some(Instant::now());
             self.0.1.notify_waiters();
         }
-    }
-
-    /// Records the round trip to a quorum. `None` discards the samples.
-    pub(crate) fn record_round_trip(&self, sample: Option<Duration>) {
-        let mut state = self.state();
-        state.round_trip = sample.map(|new| state.round_trip.map_or(new, |old| old.min(new)));
     }
 
     /// Wakes the replica and lets it grant votes at once.
@@ -106,10 +116,15 @@ impl Sleep {
     }
 }
 
-/// The leader's last entry, if it is applied and no change of the members is in progress.
+/// The leader's last applied entry, if it is of its term and the membership is not changing.
 fn settled(status: &GroupStatus, me: NodeId) -> Option<Position> {
     let leads = status.is_leader() && !status.changing && status.voters.contains(&me);
-    status.applied.filter(|it| leads && it.term == status.term && Some(it.index) == status.last)
+    status.applied.filter(|it| leads && it.term == status.term)
+}
+
+fn needs_quorum(metrics: &RaftMetrics<Types>) -> bool {
+    let mut voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
+    metrics.state == ServerState::Leader && voters.any(|voter| *voter != metrics.id)
 }
 
 impl Group {
@@ -118,44 +133,63 @@ impl Group {
         self.0.sleep.is_asleep()
     }
 
-    /// Wakes a sleeping leader, which takes one round trip, and restarts its idle time.
+    /// Makes a sleeping leader ready for a proposal.
+    ///
+    /// openraft refuses proposals unless a quorum has recently responded to its own messages. So it
+    /// is asked for heartbeats, which are acknowledged locally for the replicas that have confirmed
+    /// a recent shared heartbeat. Nothing else relies on these acknowledgements.
     ///
     /// Proposals do this automatically, but concurrent ones may then overtake each other. Await
     /// this before each proposal to have them queued in the order of their first poll.
-    pub async fn wake(&self) {
-        let sleep = &self.0.sleep;
-        let woke_at = {
-            let mut state = sleep.state();
-            sleep.end(&mut state);
-            state.woke_at
-        };
-        let Some(woke_at) = woke_at else { return };
-        // openraft refuses proposals until a quorum has responded to one of its own heartbeats.
-        let (min, max) = self.0.config.election;
+    pub async fn prepare_proposal(&self) {
+        self.renew_raft_lease(self.0.config.election_max() / 2).await;
+    }
+
+    pub(crate) async fn renew_raft_lease(&self, max_age: Duration) {
+        let (inner, began) = (&*self.0, Instant::now());
         let is_ready = |metrics: &RaftMetrics<Types>| {
-            metrics.state != ServerState::Leader
-                || metrics.membership_config.membership().voter_ids().count() == 1
-                || metrics.last_quorum_acked.is_some_and(|at| at.into_inner().0 + min / 4 > woke_at)
+            let age = metrics.last_quorum_acked.map(|at| at.into_inner().elapsed());
+            !needs_quorum(metrics) || age.is_some_and(|age| age <= max_age.max(began.elapsed()))
         };
-        let left = (max * 2 + rung_sched::allowance()).saturating_sub(woke_at.elapsed());
-        let wait = self.0.raft.wait(Some(left));
-        // After a timeout, the proposal reports that there is no quorum.
-        let _ = Box::pin(wait.metrics(is_ready, "a quorum")).await;
-        sleep.state().woke_at.take_if(|at| *at == woke_at);
+        while !is_ready(&inner.metrics.borrow_watched()) {
+            let slept_until = {
+                let state = inner.sleep.state();
+                if state.is_asleep { Some(began) } else { state.woke_at }
+            };
+            let timeout = inner.config.election_max() * 2 + rung_sched::allowance();
+            // The proposal then reports that there is no quorum.
+            if slept_until.is_none_or(|at| at.min(began).elapsed() >= timeout) {
+                return;
+            }
+            inner.peers.contacts.skip_heartbeats();
+            self.send_heartbeats();
+            let wait = inner.raft.wait(Some(inner.config.heartbeat));
+            if let Err(WaitError::ShuttingDown) = Box::pin(wait.metrics(is_ready, "a quorum")).await
+            {
+                return;
+            }
+        }
+    }
+
+    /// Whether the leader must refuse proposals, which local acknowledgements hide from openraft.
+    pub(crate) fn has_lost_quorum(&self) -> bool {
+        let metrics = self.0.metrics.borrow_watched();
+        let timeout = self.0.config.election_max() + rung_sched::allowance();
+        needs_quorum(&metrics)
+            && self.0.peers.contacts.quorum_time(&metrics).is_some_and(|at| at.elapsed() > timeout)
     }
 
     /// On an overloaded machine, waits for the renewal of a lease that has lapsed or is about to,
-    /// so that the next proposal is delayed instead of refused. Call it after [`Self::wake`].
+    /// so that the next proposal is delayed instead of refused. Call it after
+    /// [`Self::prepare_proposal`].
     pub async fn wait_for_lease(&self) {
         let (lease, allowance) = (self.0.config.election_max(), rung_sched::allowance());
         if allowance.is_zero() {
             return;
         }
         let silence = |metrics: &RaftMetrics<Types>| {
-            let needs_quorum = metrics.state == ServerState::Leader
-                && metrics.membership_config.membership().voter_ids().count() > 1;
-            let silence = metrics.last_quorum_acked?.into_inner().0.elapsed();
-            (needs_quorum && silence > lease * 7 / 8).then_some(silence)
+            let silence = metrics.last_quorum_acked?.into_inner().elapsed();
+            (needs_quorum(metrics) && silence > lease * 7 / 8).then_some(silence)
         };
         let Some(so_far) = silence(&self.0.raft.metrics().borrow_watched()) else { return };
         let wait = self.0.raft.wait(Some((lease + allowance).saturating_sub(so_far)));
@@ -163,23 +197,26 @@ impl Group {
         let _ = Box::pin(wait.metrics(|it| silence(it).is_none(), "a lease")).await;
     }
 
-    /// Puts a leader to sleep that has been idle for `idle_time`, and wakes a replica whose state
+    /// Puts a leader to sleep that has worked for `sleep_after`, and wakes a replica whose state
     /// has changed or that has lost contact. `stall` is how long this process did not run.
-    /// Returns the last entry of a sleeping leader.
+    /// Returns the entry that a sleeping leader names in shared heartbeats.
     pub(crate) fn update_sleep(
         &self,
         now: Instant,
         stall: Duration,
-        idle_time: Option<Duration>,
+        sleep_after: Option<Duration>,
     ) -> Option<Position> {
         let inner = &*self.0;
         let mut state = inner.sleep.state();
         let status = inner.status.borrow();
         let last = settled(&status, inner.node).filter(|it| Some(it.term) != state.transfer_term);
         let lease = inner.config.election_max();
-        let payback = state.round_trip.map_or(Duration::MAX, |it| it * AWAKE_ROUND_TRIPS);
-        let idle_time = idle_time.map(|max| max.min(payback.max(inner.config.heartbeat)));
-        let is_unchanged = last == state.idle.map(|(last, _)| last);
+        let is_pending = last.map(|it| it.index) != status.last;
+        let progress = last.map(|it| Progress::sample(state.progress, it, is_pending, now));
+        let had_led = std::mem::replace(&mut state.progress, progress).is_some();
+        // Followers with stalled disks still confirm shared heartbeats, but not those of Raft.
+        let working = progress.filter(|it| now < it.advanced_at + lease);
+        let is_unchanged = had_led == working.is_some();
         let is_alone = last.is_some() && status.voters.len() == 1;
         let acknowledged = if is_alone { Some(now) } else { status.quorum_acknowledged };
         if state.is_asleep {
@@ -191,20 +228,17 @@ impl Group {
             if !is_unchanged || status.term != state.term || !state.contact.is_some_and(is_recent) {
                 inner.sleep.end(&mut state);
             }
-        } else if !is_unchanged {
-            state.idle = last.map(|last| (last, now));
-        } else if now >= state.idle?.1 + idle_time? && now < acknowledged? + lease * 3 / 4 {
+        } else if now >= working?.since + sleep_after? && now < acknowledged? + lease * 3 / 4 {
             *state = State {
                 is_asleep: true,
                 term: status.term,
                 contact: acknowledged,
                 lease,
-                idle: state.idle,
-                round_trip: state.round_trip,
+                progress,
                 ..State::default()
             };
         }
-        last.filter(|_| state.is_asleep)
+        working.filter(|_| state.is_asleep).map(|it| it.listed)
     }
 
     /// Handles a shared heartbeat on a follower or learner. Returns whether the replica follows
@@ -236,21 +270,13 @@ impl Group {
 
     /// Records on the leader of `term` that `node` confirmed a shared heartbeat. The status is
     /// updated without a notification, so that its watchers stay idle.
-    pub(crate) fn confirm_asleep(&self, node: NodeId, term: u64, sent_at: Instant) {
-        let mut state = self.0.sleep.state();
-        let Some(sender) = self.0.status_sender.upgrade().filter(|_| state.term == term) else {
-            return;
-        };
-        let newest = state.confirmed.entry(node).or_insert(sent_at);
-        *newest = sent_at.max(*newest);
+    pub(crate) fn confirm_asleep(&self, node: NodeId, term: u64, sent: Stamp) {
+        let contacts = &self.0.peers.contacts;
+        contacts.record(node, term, sent, true);
+        let at = contacts.quorum_time(&self.0.metrics.borrow_watched());
+        let Some(sender) = self.0.status_sender.upgrade() else { return };
         sender.send_if_modified(|status| {
             if status.is_leader() && status.term == term && !status.changing {
-                let voters = &status.voters;
-                let times = || voters.iter().filter_map(|it| state.confirmed.get(it).copied());
-                let own = usize::from(voters.contains(&self.0.node));
-                let has_quorum =
-                    |at: &Instant| own + times().filter(|it| it >= at).count() > voters.len() / 2;
-                let at = times().filter(has_quorum).max();
                 status.quorum_acknowledged = status.quorum_acknowledged.max(at);
             }
             false

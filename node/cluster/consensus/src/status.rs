@@ -39,6 +39,14 @@ pub enum GroupRole {
     Stopped(String),
 }
 
+/// The part of [`GroupStatus`] that commits do not change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Leadership {
+    pub role: GroupRole,
+    pub term: u64,
+    pub leader: Option<NodeId>,
+}
+
 /// How a group is doing on this node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct GroupStatus {
@@ -68,12 +76,16 @@ pub struct GroupStatus {
     /// The last entry known to be durable on each replica; only on the leader.
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// When a quorum last acknowledged this leader; only on the leader. The
-    /// time is that at which the acknowledged message was sent. While the group
-    /// sleeps, it advances without notifying the watchers.
+    /// time is that at which the acknowledged message was sent.
+    /// It advances without notifying the watchers.
     pub quorum_acknowledged: Option<Instant>,
 }
 
 impl GroupStatus {
+    pub(crate) fn leadership(&self) -> Leadership {
+        Leadership { role: self.role.clone(), term: self.term, leader: self.leader }
+    }
+
     /// Milliseconds since a quorum last acknowledged this leader.
     pub fn millis_since_quorum(&self) -> Option<u64> {
         let elapsed = self.quorum_acknowledged?.elapsed().as_millis();

@@ -145,8 +145,12 @@ impl Attempt<'_> {
             }
             Command::SetFormat { format } => {
                 if *format > self.machine.state.format {
-                    if (self.machine.state.format + 1..=*format).contains(&Scheduling::FORMAT) {
+                    let reached = self.machine.state.format + 1..=*format;
+                    if reached.contains(&Scheduling::FORMAT) {
                         self.count_pinned_replicas();
+                    }
+                    if reached.contains(&crate::state::formats::CURRENT_READS_FORMAT) {
+                        self.keep_local_defaults();
                     }
                     self.speak(*format);
                     let message =

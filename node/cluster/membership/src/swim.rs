@@ -48,6 +48,8 @@ pub struct Swim {
     foca: Foca<Identity, WireCodec, StdRng, NoCustomBroadcast>,
     rng: StdRng,
     timers: Timers<Job>,
+    /// The gossip timer, while there is nothing to gossip.
+    idle_gossip: Option<Timer<Identity>>,
     outputs: VecDeque<Output>,
     known: BTreeMap<NodeId, Known>,
     suspicions: BTreeMap<NodeId, Suspicion>,
@@ -111,6 +113,7 @@ impl Swim {
             join_delay: settings.announce_period,
             health: Health::default(),
             lateness: DelayEstimate::default(),
+            idle_gossip: None,
             probed: None,
             unanswered: None,
             suspected_at: None,
@@ -437,8 +440,14 @@ impl Swim {
                     self.timer_token = token;
                     self.timers.add(now + after * self.factor(), Job::Foca(timer));
                 }
+                Timer::PeriodicGossip(_) if self.foca.updates_backlog() == 0 => {
+                    self.idle_gossip = Some(timer);
+                }
                 timer => self.timers.add(now + after, Job::Foca(timer)),
             }
+        }
+        if let Some(timer) = self.idle_gossip.take_if(|_| self.foca.updates_backlog() > 0) {
+            self.timers.add(now + self.settings.gossip_period / 2, Job::Foca(timer));
         }
         while let Some(notification) = runtime.to_notify() {
             news = true;

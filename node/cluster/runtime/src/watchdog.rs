@@ -127,7 +127,7 @@ impl Watchdog {
         if loops.len() >= MAX_LOOPS {
             return None;
         }
-        let ticking = runtime.spawn(tick(beat.clone(), self.config.interval / 2)).abort_handle();
+        let ticking = runtime.spawn(tick(beat.clone(), self.config.interval)).abort_handle();
         let state = LoopState::new(fatal);
         loops.push(Loop { name: name.to_owned(), beat: beat.clone(), state });
         Some(Watch { loops: self.loops.clone(), beat, ticking })
@@ -152,12 +152,10 @@ impl Drop for Watchdog {
 }
 
 async fn tick(beat: Arc<Beat>, every: Duration) {
-    let mut interval = tokio::time::interval(every);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        interval.tick().await;
         beat.thread.store(threads::current(), Ordering::Relaxed);
         beat.count.fetch_add(1, Ordering::Release);
+        tokio::time::sleep_until(rung_sched::tick_within(every)).await;
     }
 }
 

@@ -26,7 +26,8 @@ use crate::segment;
 use crate::stats::WalStats;
 
 /// How long nothing happens until the log notes that all of it is synced.
-const SEAL_AFTER: Duration = Duration::from_millis(100);
+/// The next batch does that too, so a few writes per second need no further sync.
+const SEAL_AFTER: Duration = Duration::from_millis(500);
 /// A buffer larger than this is not kept for the next batch.
 const KEEP_BUFFER_BYTES: usize = 8 << 20;
 

@@ -72,7 +72,7 @@ fn actors(node: &Host, out: &mut String) {
     }
     let mut handled =
         counter(out, "rung_actor_handled_total", "Messages that an actor has received.");
-    for actor in with_inbox() {
+    for actor in actors.iter().filter(|actor| actor.capacity > 0 || actor.handled > 0) {
         handled = handled.count(&[("actor", label(actor))], actor.handled);
     }
     let mut restarts = counter(out, "rung_actor_restarts_total", "Restarts of an actor.");
@@ -107,6 +107,14 @@ fn log(node: &Host, out: &mut String) {
     histogram(out, "rung_log_sync_seconds", "Duration of log syncs.").buckets(&[], buckets);
     counter(out, "rung_log_refused_full_total", "Writes refused because the disk was full.")
         .count(&[], stats.refused_full);
+    let help = "Raft requests sent and responses received, except shared heartbeats.";
+    let mut messages = counter(out, "rung_raft_messages_total", help);
+    for group in node.consensus.groups() {
+        let (name, id) = (&group.config().name, group.id().to_string());
+        for (kind, count) in group.message_counts().filter(|(_, count)| *count > 0) {
+            messages = messages.count(&[("store", name), ("group", &id), ("kind", kind)], count);
+        }
+    }
 }
 
 fn mesh(node: &Host, out: &mut String) {

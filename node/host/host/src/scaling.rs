@@ -43,6 +43,7 @@ impl Scaling {
             cx.watch(host.control.watch_state(), || Message::Changed);
             cx.watch(host.soft.watch_mine(), || Message::Changed);
             cx.watch(host.soft.watch_others(), || Message::Changed);
+            cx.watch(host.control.watch_leadership(), || Message::Changed);
             cx.notify(Message::Evaluate);
             AutoscalerActor {
                 host: Arc::clone(&host),
@@ -94,7 +95,9 @@ impl Actor for AutoscalerActor {
                         propose(control, change, None).await;
                     }
                 }
-                self.timer.set_at_most(INTERVAL);
+                if control.led_group().is_some() {
+                    self.timer.set_at_most(rung_runtime::until_tick(INTERVAL));
+                }
             }
         }
         Ok(())

@@ -71,6 +71,9 @@ pub struct Settings {
     /// Milliseconds that a round trip between nodes may take.
     #[serde(default = "default_round_trip")]
     pub round_trip_ms: u64,
+    /// Whether primaries on this node read under a lease. The default is true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_leases: Option<bool>,
     #[serde(default)]
     pub limits: LimitSettings,
 }

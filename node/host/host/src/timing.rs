@@ -9,6 +9,9 @@ pub const NEAR: Duration = Duration::from_millis(150);
 /// The furthest that they may be from each other.
 pub const FAR: Duration = Duration::from_millis(400);
 
+/// A store announces its last commit after this long, so that replicas apply it within 50 ms.
+pub const COMMIT_DELAY: Duration = Duration::from_millis(40);
+
 /// What follows from the longest round trip between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
@@ -46,6 +49,11 @@ impl Timing {
     /// How often the primary of a database says that it lives.
     pub fn heartbeat(self) -> Duration {
         self.round_trip / 3
+    }
+
+    /// The period of the heartbeat that all stores of a node share.
+    pub fn shared_heartbeat(self) -> Duration {
+        self.heartbeat() * 2
     }
 
     /// Voters that know of a primary's end stand for election so long after each other, so

@@ -2,6 +2,7 @@
 //! link to the node that has the primary or a copy.
 
 mod failure;
+pub(crate) mod fallback;
 mod local;
 mod route;
 
@@ -46,9 +47,20 @@ pub enum Level {
     Bounded(Duration),
     /// At least as fresh as this, or as what the session's user has seen.
     Session(Option<Token>),
+    /// Every acknowledged write. Without a primary it may fall back to `Session` with the token.
+    Current {
+        token: Option<Token>,
+        may_fall_back: bool,
+    },
     Linearizable,
     /// At the primary, on what it has settled.
     Primary,
+}
+
+impl Level {
+    /// The cluster format from which all nodes know `Current`.
+    pub const CURRENT_SINCE: u32 = 19;
+    pub const CURRENT: Self = Self::Current { token: None, may_fall_back: false };
 }
 
 /// What must be opened before a statement is run in a transaction.

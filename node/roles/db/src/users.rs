@@ -16,9 +16,8 @@ pub struct UserRecord {
     /// The databases that it may connect to; none named means all.
     pub databases: Option<Vec<String>>,
     pub is_operator: bool,
-    /// Its sessions read the newest there is, unless they say otherwise: its programs tell
-    /// each other of rows in other ways than by the database.
-    pub reads_newest: bool,
+    /// The default of `rung.read`, except on the replica URL.
+    pub read_level: &'static str,
 }
 
 /// A user, with what its connections to this node have seen.
@@ -28,7 +27,7 @@ pub struct User {
     pub(crate) verifier: ScramVerifier,
     databases: Option<Vec<String>>,
     pub is_operator: bool,
-    pub reads_newest: bool,
+    pub read_level: &'static str,
     marks: Arc<Mutex<HashMap<String, Arc<Mark>>>>,
 }
 
@@ -64,11 +63,14 @@ impl User {
 /// Reads at the level `session` are at least as fresh, so an app reads its own
 /// writes through pools and through both of its URLs.
 #[derive(Debug, Default)]
-pub struct Mark(Mutex<Option<Token>>);
+pub struct Mark {
+    seen: Mutex<Option<Token>>,
+    pub(crate) outage: Arc<crate::backend::fallback::Outage>,
+}
 
 impl Mark {
     pub fn get(&self) -> Option<Token> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The later one of what was seen and `given`. One that was given and is of an
@@ -83,12 +85,12 @@ impl Mark {
 
     /// What was seen says nothing any more.
     pub fn forget(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Takes a position that was seen. One of a newer generation replaces any other.
     pub fn observe(&self, token: Token) {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         *seen = Some(seen.map_or(token, |seen| later(seen, token)));
     }
 }
@@ -117,7 +119,7 @@ impl Users {
                 verifier: record.verifier,
                 databases: record.databases,
                 is_operator: record.is_operator,
-                reads_newest: record.reads_newest,
+                read_level: record.read_level,
                 marks: marks.unwrap_or_default(),
             };
             (record.name, Arc::new(user))
@@ -139,7 +141,7 @@ mod tests {
             verifier: ScramVerifier::new("p"),
             databases: Some(vec!["app".into()]),
             is_operator: false,
-            reads_newest: false,
+            read_level: "prefer-current",
         };
         let token = |generation, epoch, sequence| Token {
             generation: Generation(generation),

@@ -27,7 +27,9 @@ impl From<ShardError> for Refusal {
 impl BucketState {
     pub async fn execute(self: &Arc<Self>, request: Request, timeout: Duration) -> Reply {
         match request {
-            Request::Query(query) => read(&self.local_shard()?, query, timeout).await,
+            Request::Query(query) => {
+                query_at(&self.local_shard()?, ReadLevel::Current, query, timeout).await
+            }
             Request::Write(id, mutation) => {
                 let started = Instant::now();
                 let _guard = match &mutation {
@@ -110,8 +112,12 @@ fn length(mutation: &Mutation) -> Length {
 
 /// Runs a linearizable query.
 pub(crate) async fn read(shard: &Shard, query: Query, timeout: Duration) -> Reply {
+    query_at(shard, ReadLevel::Linearizable, query, timeout).await
+}
+
+async fn query_at(shard: &Shard, level: ReadLevel, query: Query, timeout: Duration) -> Reply {
     let (replica, cancel) = (shard.clone(), Cancel::new());
-    let read = shard.read(ReadLevel::Linearizable, timeout, &cancel, move |executor, _| {
+    let read = shard.read(level, timeout, &cancel, move |executor, _| {
         meta::query(executor.connection(), &query, || members(&replica))
     });
     read.await?.0

@@ -80,7 +80,7 @@ pub async fn commit(
 }
 
 pub async fn catch_up(shard: Shard, timeout: Duration) -> Result<Outcome, JournalError> {
-    retry(&shard, timeout, |left| shard.read_barrier(left)).await?;
+    retry(&shard, timeout, |left| shard.read_barrier(ReadLevel::Current, left)).await?;
     Ok(Outcome::CaughtUp)
 }
 

@@ -19,6 +19,7 @@ mod changes;
 mod directory;
 pub mod findings;
 mod group;
+mod leases;
 mod lifecycle;
 mod manager;
 pub mod metrics;
@@ -49,6 +50,7 @@ use rung_transport::{CallRefusal, IncomingCall};
 
 pub use archive::{content as archive_content, restore as restore_archive};
 pub use backup::{FetchShard, back_up, export_shard, local_shard};
+pub use leases::allow_read_leases;
 pub use replicas::{LocalReplica, ReplicaRecord, Storage};
 pub use restore::{Replacement, restore};
 pub use rung_shard::Directory;

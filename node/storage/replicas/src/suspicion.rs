@@ -19,19 +19,22 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use rung_consensus::Group;
 use rung_host::Host;
 use rung_proto::{GroupId, NodeId};
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 use crate::reconcile::shard_of;
 use crate::replicas::Storage;
 
-/// How often silence is looked for.
+/// How often a silent leader is probed.
 const LOOK: Duration = Duration::from_millis(25);
+/// How late a shared heartbeat may be. The voters' promises to the leader last a little longer.
+const JITTER: Duration = Duration::from_millis(15);
 /// How often the ports of suspected members are probed, and of how many at once.
 const SUSPECT_PROBE_PERIOD: Duration = Duration::from_millis(200);
 const MAX_SUSPECT_PROBES: usize = 16;
 const RESAMPLE_PERIOD: Duration = Duration::from_secs(1);
+const MAX_RESAMPLE_DELAY: Duration = Duration::from_millis(115);
 
 /// A group whose leader says nothing.
 struct Silent {
@@ -44,22 +47,27 @@ struct Silent {
 pub fn spec(storage: &Storage) -> ChildSpec {
     let storage = storage.clone();
     ChildSpec::actor("failure-detector", move |cx| {
-        cx.every(LOOK, || DetectorMessage::Probe);
         cx.every(RESAMPLE_PERIOD, || DetectorMessage::Resample);
         cx.watch(storage.replicas.subscribe(), || DetectorMessage::Resample);
         cx.watch(storage.external.subscribe(), || DetectorMessage::Resample);
         cx.watch(storage.activity.subscribe(), || DetectorMessage::Resample);
         cx.watch(storage.host.control.watch_leadership(), || DetectorMessage::Resample);
         cx.spawn(probe_suspects(storage.clone()));
-        FailureDetector { storage: storage.clone(), suspected: BTreeMap::new(), sample: None }
+        let next_probe = cx.timer(|| DetectorMessage::Probe);
+        FailureDetector {
+            storage: storage.clone(),
+            next_probe,
+            suspected: BTreeMap::new(),
+            sample: None,
+        }
     })
 }
 
 /// Tells membership which of its suspects have exited rather than stalled.
 async fn probe_suspects(storage: Storage) {
     let host = &storage.host;
-    loop {
-        tokio::time::sleep(SUSPECT_PROBE_PERIOD).await;
+    let mut members = host.membership.watch();
+    while members.wait_for(|view| view.suspects().next().is_some()).await.is_ok() {
         let view = host.membership.view();
         let suspects: Vec<NodeId> = view.suspects().map(|member| member.node).collect();
         let probes = suspects.into_iter().take(MAX_SUSPECT_PROBES).map(|node| async move {
@@ -68,6 +76,7 @@ async fn probe_suspects(storage: Storage) {
             }
         });
         join_all(probes).await;
+        tokio::time::sleep(SUSPECT_PROBE_PERIOD).await;
     }
 }
 
@@ -79,6 +88,7 @@ enum DetectorMessage {
 
 struct FailureDetector {
     storage: Storage,
+    next_probe: Timer,
     /// For each group, the leader whose ports are refused, and since when.
     suspected: BTreeMap<GroupId, (NodeId, Instant)>,
     /// One group for each leader and heartbeat period. An exit silences all groups of a leader.
@@ -86,22 +96,27 @@ struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Whether every leader was heard recently. It reads all groups only if the sample is in doubt.
-    fn hears_all_leaders(&mut self) -> bool {
+    /// How long it takes at least until a leader is silent. It reads all groups only if the sample
+    /// is in doubt.
+    fn time_to_silence(&mut self) -> Duration {
         let consensus = &self.storage.host.consensus;
-        let is_heard = |((leader, period), group): (&(NodeId, Duration), &GroupId)| {
-            let current = consensus.group(*group).and_then(|group| group.silent_leader());
-            current.is_some_and(|(node, silence)| node == *leader && silence < *period * 2)
+        let sampled = |((leader, _), group): (&(NodeId, Duration), &GroupId)| {
+            let current = consensus.group(*group).and_then(|group| time_left(&group));
+            current.filter(|(node, _)| node == leader).map_or(Duration::ZERO, |(_, left)| left)
         };
-        if !self.sample.as_ref().is_some_and(|sample| sample.iter().all(is_heard)) {
-            let entry = |group: Group| {
-                let ((leader, silence), period) =
-                    (group.silent_leader()?, group.config().heartbeat);
-                Some((silence < period * 2).then_some(((leader, period), group.id())))
-            };
-            self.sample = consensus.groups().into_iter().filter_map(entry).collect();
+        let left = self.sample.iter().flatten().map(sampled).min();
+        if let Some(left) = left.filter(|left| !left.is_zero()) {
+            return left;
         }
-        self.sample.is_some()
+        let (mut sample, mut min) = (BTreeMap::new(), RESAMPLE_PERIOD);
+        for group in consensus.groups() {
+            if let Some((leader, left)) = time_left(&group) {
+                sample.insert((leader, group.config().heartbeat), group.id());
+                min = min.min(left);
+            }
+        }
+        self.sample = (!min.is_zero()).then_some(sample);
+        min
     }
 }
 
@@ -117,9 +132,12 @@ impl Actor for FailureDetector {
     ) -> TaskResult {
         if let DetectorMessage::Resample = message {
             self.sample = None;
+            self.next_probe.set_at_most(MAX_RESAMPLE_DELAY);
             return Ok(());
         }
-        if self.hears_all_leaders() {
+        let left = self.time_to_silence();
+        if !left.is_zero() {
+            self.next_probe.set(left);
             self.suspected.clear();
             return Ok(());
         }
@@ -144,14 +162,20 @@ impl Actor for FailureDetector {
             let campaigns = now.duration_since(since) >= host.settings.timing().apart() * rank;
             group.suspect_leader(leader, campaigns).await;
         }
+        self.next_probe.set(LOOK);
         Ok(())
     }
 }
 
 /// The leader of a group, if it has said nothing for two heartbeats.
 fn silent_leader(group: &Group) -> Option<NodeId> {
+    time_left(group).filter(|(_, left)| left.is_zero()).map(|(leader, _)| leader)
+}
+
+/// The leader of a group, and how long it has left to send its next heartbeat.
+fn time_left(group: &Group) -> Option<(NodeId, Duration)> {
     let (leader, silence) = group.silent_leader()?;
-    (silence >= group.config().heartbeat * 2).then_some(leader)
+    Some((leader, (group.config().heartbeat * 2 + JITTER).saturating_sub(silence)))
 }
 
 /// The groups of this node that have not heard of their leader.

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rung_consensus::{Group, ReadError};
+use rung_consensus::{Group, GroupRole, Leadership};
 use tokio::time::timeout_at;
 
+use crate::barrier::SharedBarrier;
 use crate::core::Core;
 use crate::error::ShardError;
 use crate::read::ReadLevel;
@@ -15,22 +16,24 @@ use crate::token::Token;
 /// After this, the caller may find another primary.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When this copy last asked the leader, and heard that a quorum follows it.
-#[derive(Default)]
+/// How long a replica that could not serve a current read refers further ones to the primary.
+const BEHIND_BACKOFF: Duration = Duration::from_secs(1);
+
 pub(crate) struct Fresh {
-    /// Held by the one that asks: who waits for it meanwhile needs to ask only if it
-    /// began before he came.
-    asking: tokio::sync::Mutex<()>,
-    /// When the last confirmed question was sent. All that was committed then is
-    /// applied here.
-    confirmed: Mutex<Option<Instant>>,
+    strict: SharedBarrier,
+    leased: SharedBarrier,
+    /// When a current read last timed out on this follower, and the term.
+    fell_behind: Mutex<Option<(Instant, u64)>>,
+}
+
+impl Default for Fresh {
+    fn default() -> Self {
+        let (strict, leased) = (SharedBarrier::new(false), SharedBarrier::new(true));
+        Self { strict, leased, fell_behind: Mutex::default() }
+    }
 }
 
 impl Fresh {
-    fn confirmed(&self) -> Option<Instant> {
-        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns when a reading that begins then is as fresh as `level` asks.
     pub async fn wait(
         &self,
@@ -43,17 +46,28 @@ impl Fresh {
             ReadLevel::Any => Ok(()),
             ReadLevel::Leased => self.check_lease(core, group, until).await,
             ReadLevel::Session(token) => {
-                session(core, token, until).await?;
+                // The primary announces a commit late, unless a replica requests it.
+                let request = async {
+                    let _ = self.leased.wait(group, Instant::now(), until).await;
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    biased;
+                    reached = session(core, token, until) => reached?,
+                    () = request => {}
+                }
                 self.check_lease(core, group, until).await
             }
-            ReadLevel::Linearizable => self.asked_since(group, Instant::now(), until).await,
+            ReadLevel::Current if group.is_current() => Ok(()),
+            ReadLevel::Current => self.catch_up(core, group, until).await,
+            ReadLevel::Linearizable => self.strict.wait(group, Instant::now(), until).await,
             ReadLevel::Bounded(age) => {
                 let asked = Instant::now();
                 let oldest = asked.checked_sub(age);
-                if self.confirmed().is_some_and(|confirmed| Some(confirmed) >= oldest) {
+                if self.strict.confirmed().is_some_and(|confirmed| Some(confirmed) >= oldest) {
                     return Ok(());
                 }
-                match self.asked_since(group, oldest.unwrap_or(asked), until).await {
+                match self.strict.wait(group, oldest.unwrap_or(asked), until).await {
                     Err(ShardError::NoQuorum | ShardError::TimedOut(_)) => {
                         Err(ShardError::TooFarBehind)
                     }
@@ -88,38 +102,30 @@ impl Fresh {
             return Ok(());
         }
         let until = until.min(now + lease + LEASE_TIMEOUT);
-        self.asked_since(group, since, until).await.map_err(|_| ShardError::NoQuorum)?;
+        self.strict.wait(group, since, until).await.map_err(|_| ShardError::NoQuorum)?;
         if !is_leader {
             let _ = core.led_epoch.compare_exchange(led, 0, Ordering::Relaxed, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Waits until a question that was sent at `since` or later is answered, and sends
-    /// it if nobody has.
-    async fn asked_since(
-        &self,
-        group: &Group,
-        since: Instant,
-        until: Instant,
-    ) -> Result<(), ShardError> {
-        const WAITED: ShardError = ShardError::TimedOut("waited for the leader's confirmation");
-        let asking = timeout_at(until.into(), self.asking.lock()).await.map_err(|_| WAITED)?;
-        if self.confirmed().is_some_and(|confirmed| confirmed >= since) {
-            return Ok(());
+    /// Fails early enough for the caller to try the primary, or another primary.
+    async fn catch_up(&self, core: &Core, group: &Group, until: Instant) -> Result<(), ShardError> {
+        let fell_behind = || self.fell_behind.lock().unwrap_or_else(PoisonError::into_inner);
+        let Leadership { role, term, .. } = group.leadership().borrow().clone();
+        let (now, leads) = (Instant::now(), role == GroupRole::Leader);
+        if !leads && fell_behind().is_some_and(|it| it.1 == term && now < it.0 + BEHIND_BACKOFF) {
+            return Err(ShardError::NoQuorum);
         }
-        let sent = Instant::now();
-        let left = until.saturating_duration_since(sent);
-        let confirmed = group.freshness_barrier(left).await.map_err(|error| match error {
-            ReadError::Deadline => WAITED,
-            ReadError::NotLeader { .. } | ReadError::NoQuorum(_) => ShardError::NoQuorum,
-            ReadError::Stopped(why) => ShardError::Stopped(why),
-        });
-        if confirmed.is_ok() {
-            *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some(sent);
+        let timeout = if leads { LEASE_TIMEOUT } else { core.config.limits.session_wait };
+        let limit = now + core.config.group.election.1 + timeout;
+        match self.leased.wait(group, now, until.min(limit)).await {
+            Err(ShardError::TimedOut(_) | ShardError::NoQuorum) if Instant::now() >= limit => {
+                *fell_behind() = Some((limit, term));
+                Err(ShardError::NoQuorum)
+            }
+            result => result,
         }
-        drop(asking);
-        confirmed.map(drop)
     }
 }
 
@@ -139,7 +145,7 @@ async fn session(core: &Core, token: Token, until: Instant) -> Result<(), ShardE
     }
 }
 
-fn check_token(core: &Core, token: &Token) -> Result<(), ShardError> {
+pub(crate) fn check_token(core: &Core, token: &Token) -> Result<(), ShardError> {
     let config = &core.config;
     if token.generation != config.generation {
         return Err(ShardError::WrongGeneration {

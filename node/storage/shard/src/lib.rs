@@ -18,6 +18,7 @@
 
 mod alone;
 mod archive;
+mod barrier;
 mod batch;
 mod cancel;
 mod changes;

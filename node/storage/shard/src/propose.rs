@@ -62,7 +62,7 @@ pub(crate) async fn propose_all(core: Arc<Core>, group: Group) {
                 if proposal.is_one_of_many {
                     make_way(&core, &group, &mut under_way).await;
                 }
-                group.wake().await;
+                group.prepare_proposal().await;
                 group.wait_for_lease().await;
                 let mut proposed = propose(&core, &group, proposal);
                 // The first look at it queues it, so that the order is kept.

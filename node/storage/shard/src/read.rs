@@ -30,6 +30,8 @@ pub enum ReadLevel {
     Leased,
     /// Like `Leased`, and nothing is missing that the session has seen.
     Session(Token),
+    /// Like `Linearizable`, but the primary may rely on its read lease.
+    Current,
     /// Nothing is missing that was committed before the read began.
     Linearizable,
 }

@@ -220,23 +220,26 @@ impl Shard {
         self.stop_if_damaged().and(read)
     }
 
-    /// Waits until this replica has applied everything that was committed before the call.
+    /// Waits until this replica may serve a read at `level`.
     ///
     /// # Errors
     /// As [`Shard::read`].
-    pub async fn read_barrier(&self, deadline: Duration) -> Result<(), ShardError> {
+    pub async fn read_barrier(
+        &self,
+        level: ReadLevel,
+        deadline: Duration,
+    ) -> Result<(), ShardError> {
         let until = Instant::now() + deadline;
         self.reads()?;
-        self.0.fresh.wait(&self.0.core, &self.0.group, ReadLevel::Linearizable, until).await
+        self.0.fresh.wait(&self.0.core, &self.0.group, level, until).await
     }
 
-    /// Waits until this replica may serve reads at [`ReadLevel::Leased`].
+    /// Checks that a token is of this shard and its generation.
     ///
     /// # Errors
-    /// As [`Shard::read`].
-    pub async fn check_lease(&self, deadline: Duration) -> Result<(), ShardError> {
-        let until = Instant::now() + deadline;
-        self.0.fresh.wait(&self.0.core, &self.0.group, ReadLevel::Leased, until).await
+    /// When it is not.
+    pub fn check_token(&self, token: &Token) -> Result<(), ShardError> {
+        crate::fresh::check_token(&self.0.core, token)
     }
 
     /// Which tables were written when, of all that was committed before the question.

@@ -15,7 +15,7 @@ const AGAIN: Duration = Duration::from_millis(20);
 
 /// Follows the group's status until the group ends.
 pub(crate) async fn follow_group(core: Arc<Core>, group: Group) {
-    let mut status = group.status();
+    let mut status = group.leadership();
     loop {
         let (role, term, leader) = {
             let now = status.borrow_and_update();

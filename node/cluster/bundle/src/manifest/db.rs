@@ -31,6 +31,28 @@ pub struct Db {
     /// The memory and CPU of each PostgreSQL server.
     #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
     pub limits: ResourceLimits,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<Consistency>,
+}
+
+/// The default of `rung.read` on `DATABASE_URL`, on the embedded engine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Consistency {
+    Session,
+    PreferCurrent,
+    Current,
+}
+
+impl Consistency {
+    /// The value of `rung.read`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Session => "session",
+            Self::PreferCurrent => "prefer-current",
+            Self::Current => "current",
+        }
+    }
 }
 
 /// Clients share the sessions of a PostgreSQL server between transactions.
@@ -49,6 +71,7 @@ pub(super) struct RawDb {
     pool: Option<Spanned<String>>,
     pool_size: Option<Spanned<u16>>,
     reads: Option<Spanned<String>>,
+    consistency: Option<Consistency>,
     memory: Option<Spanned<String>>,
     cpu: Option<Spanned<f64>>,
 }
@@ -97,6 +120,7 @@ pub(super) fn db_of(raw: &RawDb, limits: ResourceLimits) -> Result<Db, (usize, S
     Ok(Db {
         replicas,
         replica_reads,
+        consistency: raw.consistency,
         engine,
         locale: locale.transpose()?,
         pool: pool_of(raw, engine)?,

@@ -210,6 +210,16 @@ fn a_locale_needs_postgresql_and_format_8() {
 }
 
 #[test]
+fn a_consistency_level_needs_format_19() {
+    let with = |level: &str| format!("{HELLO}[db]\nconsistency = '{level}'\n");
+    for level in [Consistency::Session, Consistency::PreferCurrent, Consistency::Current] {
+        let manifest = parse_manifest(&with(level.name())).unwrap();
+        assert_eq!((manifest.db.unwrap().consistency, manifest.format()), (Some(level), 19));
+    }
+    assert!(error_of(&with("strong")).message.contains("prefer-current"));
+}
+
+#[test]
 fn pooling_needs_postgresql_and_format_15() {
     let with = |lines: &str| format!("{HELLO}[db]\nengine = 'postgres'\n{lines}\n");
     let manifest = parse_manifest(&with("pool = 'transaction'\npool_size = 7")).unwrap();
@@ -246,8 +256,15 @@ fn an_engine_is_named_or_left_to_the_database() {
     let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
     let db = |lines| parse_manifest(&with(lines)).unwrap();
     let limits = crate::ResourceLimits::NONE;
-    let default =
-        Db { replicas: 2, engine: None, locale: None, pool: None, replica_reads: false, limits };
+    let default = Db {
+        replicas: 2,
+        engine: None,
+        locale: None,
+        pool: None,
+        replica_reads: false,
+        consistency: None,
+        limits,
+    };
     assert_eq!(db("").db, Some(default));
     assert_eq!(db("").format(), 1);
     let postgres = db("engine = \"postgres\"");

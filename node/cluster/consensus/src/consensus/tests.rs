@@ -144,7 +144,7 @@ async fn messages_of_another_generation_or_in_anothers_name_are_refused() {
     let ballot = Ballot { term: 100, node: NodeId(2), granted: false };
     let request = Request::Vote { ballot, last: None, transfer: false };
     let vote = |generation, group| {
-        encode_request(&Header { generation, group, request: request.clone() }, &[])
+        encode_request(&Header { generation, group, request: request.clone(), lease_ms: None }, &[])
     };
     let right = Generation(4);
     let ask = |from, body| consensus.handle(from, body);
@@ -194,7 +194,7 @@ async fn a_group_that_was_dropped_is_received_again_and_not_made_again() {
     assert!(!consensus.has_replica(GROUP));
     let ballot = Ballot { term: 100, node: NodeId(2), granted: false };
     let request = Request::Vote { ballot, last: None, transfer: false };
-    let header = Header { generation: Generation(4), group: GROUP, request };
+    let header = Header { generation: Generation(4), group: GROUP, request, lease_ms: None };
     let answer = consensus.handle(NodeId(2), encode_request(&header, &[])).await;
     assert_eq!(answer, Err(Refusal::Returning));
 }

@@ -204,6 +204,10 @@ impl Cluster {
             consensus.adapt_elections(|| true);
             consensus.allow_sleep(self.config.heartbeat, || true);
         }
+        let started = tokio::time::Instant::now();
+        consensus.allow_leases(crate::LeaseConfig::new(self.config.heartbeat, move || {
+            started.elapsed()
+        }));
         let bug = self.bug;
         let saved = self.nodes()[&id].saved.clone();
         let state = saved.as_ref().map(|saved| saved.lock().unwrap().0.clone());

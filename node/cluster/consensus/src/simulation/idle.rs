@@ -34,7 +34,7 @@ async fn until_asleep(cluster: &Cluster) {
 }
 
 /// Returns three idle voters, the leader and its replica.
-async fn start(seed: u64, config: GroupConfig) -> (Arc<Cluster>, NodeId, Group) {
+pub(super) async fn start(seed: u64, config: GroupConfig) -> (Arc<Cluster>, NodeId, Group) {
     let sleeps = config.sleep_after.is_some();
     let cluster = Cluster::new(seed, 3, Bug::None, config);
     cluster.set_adaptive(true);
@@ -61,12 +61,12 @@ async fn add_group(cluster: &Cluster, id: u64, leader: NodeId) -> Group {
     group
 }
 
-async fn write(group: &Group, id: u64) {
+pub(super) async fn write(group: &Group, id: u64) {
     let payload = Bytes::from(encoding::encode(&Command { key: 0, id }));
     group.propose(payload, SECOND).await.unwrap();
 }
 
-fn followers(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
+pub(super) fn followers(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
     cluster.ids().into_iter().filter(|id| *id != leader).collect()
 }
 

@@ -11,7 +11,6 @@ use super::faulty_log::Bug;
 use super::machine::Command;
 use super::run::block_on;
 use super::suspicion::led;
-use crate::clock::SKIP_BACKDATING;
 use crate::config::GroupConfig;
 
 const SEEDS: std::ops::Range<u64> = 0..8;
@@ -76,13 +75,4 @@ fn late_responses_do_not_confirm_a_deposed_leader() {
         let outcome = block_on(seed, read_on_deposed_leader(seed));
         assert_eq!(outcome, Outcome { served_read: false, renewed_lease: false }, "seed {seed}");
     }
-}
-
-/// If this fails after an upgrade of openraft, backdating may no longer be needed.
-#[test]
-fn without_backdating_a_deposed_leader_serves_a_stale_read() {
-    SKIP_BACKDATING.set(true);
-    let outcomes: Vec<_> = SEEDS.map(|seed| block_on(seed, read_on_deposed_leader(seed))).collect();
-    SKIP_BACKDATING.set(false);
-    assert!(outcomes.iter().all(|it| it.served_read && it.renewed_lease), "{outcomes:?}");
 }

@@ -73,7 +73,11 @@ impl Kind {
         let config = cluster::config();
         match self {
             Kind::Drops => GroupConfig { snapshot_entries: 1 << 30, ..config },
-            Kind::Idle => GroupConfig { sleep_after: Some(config.heartbeat), ..config },
+            Kind::Idle => GroupConfig {
+                sleep_after: Some(config.heartbeat),
+                commit_delay: Some(Duration::from_millis(40)),
+                ..config
+            },
             Kind::All | Kind::Crashes | Kind::OwnCopies => config,
         }
     }
@@ -212,10 +216,17 @@ async fn write(cluster: &Cluster, life: &Life, command: Command, deadline: Durat
 
 async fn read(cluster: &Cluster, life: &Life, key: u64, deadline: Duration) {
     let began = Instant::now();
+    let barrier = async {
+        match deadline.as_millis() % 4 {
+            0 => life.group.read_barrier(deadline).await,
+            1 => life.group.freshness_barrier(deadline).await,
+            _ => life.group.leased_barrier(deadline).await,
+        }
+    };
     let confirmed = tokio::select! {
         biased;
         () = life.crash() => return,
-        confirmed = life.group.read_barrier(deadline) => confirmed,
+        confirmed = barrier => confirmed,
     };
     if confirmed.is_ok() {
         let seen = life.registers.lock().unwrap().last.get(&key).copied();

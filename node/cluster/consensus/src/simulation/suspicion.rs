@@ -44,8 +44,10 @@ fn voters_who_know_that_the_leader_died_do_not_wait_for_their_timeouts() {
             let cluster = Cluster::new(seed, 3, Bug::None, config());
             cluster.found(3).await.expect("a group that is made");
             let (leader, others) = led(&cluster, seed).await;
-            let died = Instant::now();
             cluster.crash(leader, true);
+            // A node suspects its leader only after a silence, which outlasts its promise.
+            sleep(config().heartbeat * 2).await;
+            let died = Instant::now();
             for (stands, life) in [true, false].into_iter().zip(&others) {
                 life.group.suspect_leader(leader, stands).await;
             }

@@ -21,6 +21,28 @@ impl Attempt<'_> {
         self.put(Update::App(app.name.clone(), Some(Box::new(app))));
     }
 
+    /// Marks the apps whose processes and replicas are in several data centers.
+    pub(super) fn keep_local_defaults(&mut self) {
+        let state = &self.machine.state;
+        let spans = |app: &&AppRecord| {
+            let stores = state.databases.values().filter(|store| store.owner() == app.name);
+            let replicas = stores.flat_map(|store| {
+                let shards = store.shards.values();
+                let placed: Vec<_> = shards.flat_map(|it| it.placement.staying()).collect();
+                // Until the scheduler has placed a store, every owner of its role has a replica.
+                let owners = || state.role(store.kind.role()).owners.into_keys().collect();
+                if placed.is_empty() { owners() } else { placed }
+            });
+            let nodes = state.instances_of(&app.name).map(|it| it.node).chain(replicas);
+            let mut dcs = nodes.filter_map(|node| Some(&state.nodes.get(&node)?.dc));
+            dcs.next().is_some_and(|first| dcs.any(|dc| dc != first))
+        };
+        let apps: Vec<AppRecord> = state.apps.values().filter(spans).cloned().collect();
+        for app in apps {
+            self.put_app(AppRecord { keeps_local_defaults: true, ..app });
+        }
+    }
+
     pub(super) fn app_command(&mut self, command: &Command) -> Result<(), Failure> {
         match command {
             Command::PutRelease { app, release, digest, size, manifest } => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_bundle::Manifest;
+use rung_bundle::{Consistency, Manifest};
 use rung_proto::{Digest, InstanceId, NodeId, Prefix, Role};
 use serde::{Deserialize, Serialize};
 
@@ -152,6 +152,10 @@ pub struct AppRecord {
     pub history: ReleaseHistory,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_change: Option<PasswordChange>,
+    /// Set if it spanned data centers when the cluster reached format 19. It then keeps the
+    /// earlier defaults until its manifest chooses, because the new ones could slow it down.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_local_defaults: bool,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.
@@ -162,6 +166,18 @@ pub struct StagedEnv {
 }
 
 impl AppRecord {
+    /// The default read level on `DATABASE_URL`.
+    pub fn consistency(&self) -> Consistency {
+        let manifest = self.manifest();
+        match manifest.and_then(|manifest| manifest.db?.consistency) {
+            Some(chosen) => chosen,
+            // A job must find the row that it is about.
+            None if manifest.is_some_and(|it| it.queues().is_some()) => Consistency::Current,
+            None if self.keeps_local_defaults => Consistency::Session,
+            None => Consistency::PreferCurrent,
+        }
+    }
+
     /// The `[files]` section of the current release, unless it names an outside service.
     pub fn bucket(&self) -> Option<&rung_bundle::manifest::Bucket> {
         self.current_manifest()?.local_bucket()

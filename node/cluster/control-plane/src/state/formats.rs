@@ -18,6 +18,8 @@ use crate::state::{Pin, PublicAddress, RoleRecord, Scheduling, State, citus, rol
 
 /// The format from which every load balancer honors blocked networks.
 pub const BLOCK_FORMAT: u32 = 18;
+/// The format from which primaries hold read leases, and reads are current by default.
+pub const CURRENT_READS_FORMAT: u32 = 19;
 
 /// What cannot be done yet, with who is waited for.
 pub fn not_yet(what: &str, waited_for: &[String]) -> Failure {

@@ -51,13 +51,13 @@ impl<M: Send + 'static> Context<M> {
         });
     }
 
-    /// Sends a message at once, and then `period` after each one was handled.
+    /// Sends a message at once, and then about `period` after each one was handled.
     pub fn every(&self, period: Duration, message: fn() -> M) {
         let shared = Arc::clone(&self.shared);
         self.spawn(async move {
             loop {
                 shared.deliver_and_wait(Box::new(message())).await;
-                tokio::time::sleep(period).await;
+                tokio::time::sleep_until(rung_sched::tick_after(period)).await;
             }
         });
     }

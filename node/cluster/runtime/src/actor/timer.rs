@@ -1,7 +1,7 @@
 //! A resettable timer that sends its actor a message.
 
 use std::any::Any;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,12 +12,10 @@ use super::life::Surroundings;
 
 type MakeMessage = Arc<dyn Fn() -> Box<dyn Any + Send> + Send + Sync>;
 
-/// The time until the next multiple of `period`. Timers that use it expire together, so many of
+/// The time until a tick within `period`. Timers that use it expire together, so many of
 /// them wake their thread once.
 pub fn until_tick(period: Duration) -> Duration {
-    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let elapsed = ORIGIN.elapsed().as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
-    period - Duration::from_nanos(elapsed as u64)
+    rung_sched::tick_within(period).saturating_duration_since(Instant::now())
 }
 
 /// Sends one message per expiry; see [`Context::timer`](crate::Context::timer). Clones are the

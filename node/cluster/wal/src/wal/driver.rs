@@ -98,8 +98,11 @@ fn run_writer(shared: &Shared) {
             drop(core);
             true
         } else {
+            let batches = core.stats.batches;
             let waited = shared.work.wait_timeout(core, SEAL_AFTER);
-            waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+            let (core, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+            // The other thread may have written meanwhile.
+            wait.timed_out() && core.stats.batches == batches
         };
         if seal_now && let Some(batch) = shared.write_seal() {
             shared.sync_batch(batch);

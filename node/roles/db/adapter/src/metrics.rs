@@ -20,6 +20,8 @@ pub fn clients(server: &Server, out: &mut String) {
         .count(&[("level", "any")], done.reads_any)
         .count(&[("level", "bounded")], done.reads_bounded)
         .count(&[("level", "session")], done.reads_session)
+        .count(&[("level", "current")], done.reads_current)
+        .count(&[("level", "fallback")], done.reads_fallback)
         .count(&[("level", "linearizable")], done.reads_linearizable)
         .count(&[("level", "primary")], done.reads_primary)
         .count(&[("level", "kept")], done.reads_kept);

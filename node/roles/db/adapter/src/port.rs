@@ -128,11 +128,8 @@ fn configure(server: &Server, state: &State) {
     server.set_users(users(state));
 }
 
-/// Whether an app's processes hear of rows by jobs: one may come before the copy nearby has
-/// the row that it is about.
-fn has_jobs(app: &str, state: &State) -> bool {
-    let manifest = state.apps.get(app).and_then(|app| app.manifest());
-    manifest.is_some_and(|manifest| manifest.queues().is_some())
+fn read_level(database: &str, state: &State) -> &'static str {
+    state.apps.get(database).map_or("prefer-current", |app| app.consistency().name())
 }
 
 /// Each database has a user of its own name, who may use that one.
@@ -145,7 +142,7 @@ fn users(state: &State) -> Vec<UserRecord> {
                 verifier,
                 databases: Some(vec![database.name.clone()]),
                 is_operator: false,
-                reads_newest: has_jobs(&database.name, state),
+                read_level: read_level(&database.name, state),
             }),
             Err(error) => {
                 tracing::error!(database = database.name, %error, "clients cannot log in");

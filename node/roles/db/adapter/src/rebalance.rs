@@ -41,30 +41,46 @@ type ShardId = (String, u32);
 pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
     let role = Arc::clone(role);
     ChildSpec::actor("shards", move |cx| {
-        cx.every(POLL, || Poll);
+        cx.watch(role.host.control.watch_state(), || Message::StateChanged);
+        cx.notify(Message::Poll);
         let view = watch::Sender::new(Arc::new(role.host.view()));
-        Supervisor { role: Arc::clone(&role), view, children: BTreeMap::new() }
+        Supervisor {
+            role: Arc::clone(&role),
+            view,
+            children: BTreeMap::new(),
+            next_poll: cx.timer(|| Message::Poll),
+        }
     })
 }
 
-struct Poll;
+enum Message {
+    StateChanged,
+    Poll,
+}
 
 struct Supervisor {
     role: Arc<DbRole>,
     /// Built once per poll for all children.
     view: watch::Sender<Arc<View>>,
     children: BTreeMap<ShardId, Child>,
+    /// Set while the cluster has a sharded database.
+    next_poll: Timer,
 }
 
 impl Actor for Supervisor {
-    type Message = Poll;
+    type Message = Message;
 
-    async fn handle(&mut self, Poll: Poll, cx: &Context<Poll>) -> TaskResult {
+    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
+        if let Message::StateChanged = message {
+            self.next_poll.set_at_most(POLL / 2);
+            return Ok(());
+        }
         let host = &self.role.host;
         let (state, view) = (host.control.state(), Arc::new(host.view()));
         self.view.send_replace(Arc::clone(&view));
         let mut previous = std::mem::take(&mut self.children);
         for database in state.stores(StoreKind::Database).filter(|it| it.shards.len() > 1) {
+            self.next_poll.set(POLL);
             if database.is_inactive() || has_previous_replicas(database, &state, &view) {
                 continue;
             }

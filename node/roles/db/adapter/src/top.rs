@@ -46,6 +46,8 @@ pub fn here(role: &DbRole, most: usize) -> DatabaseTop {
             reads_replica: counters.reads_any
                 + counters.reads_bounded
                 + counters.reads_session
+                + counters.reads_current
+                + counters.reads_fallback
                 + counters.reads_linearizable,
             served_for_others: counters.served_for_others,
             errors: counters.errors,

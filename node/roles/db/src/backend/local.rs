@@ -15,6 +15,7 @@ use super::{Answer, Bounds, Call, Failure, Level, Open, Operation};
 use crate::advisory::HeldLocks;
 use crate::rows::{Rows, Spool};
 use crate::server::Shared;
+use crate::session::Freshness;
 use crate::statistics::hash_of_normal_form;
 
 /// The transaction that a session has open.
@@ -85,13 +86,8 @@ impl LocalSession {
         if let Operation::Read { call, level: Level::Primary }
         | Operation::Run { call, open: Open::Snapshot(Level::Primary) } = &operation
             && Self::is_primary(&self.shard)
-            && call
-                .context
-                .settings
-                .get("rung.read")
-                .is_none_or(|it| it.trim().eq_ignore_ascii_case("session"))
         {
-            self.shard.check_lease(bounds.left()).await?;
+            self.shard.read_barrier(level_on_primary(call), bounds.left()).await?;
         }
         match operation {
             Operation::Describe { call, level } => {
@@ -271,6 +267,10 @@ impl LocalSession {
             Level::Session(None) => ReadLevel::Leased,
             Level::Bounded(age) => ReadLevel::Bounded(age),
             Level::Session(Some(token)) => ReadLevel::Session(token),
+            Level::Current { token, .. } => {
+                token.iter().try_for_each(|token| self.shard.check_token(token))?;
+                ReadLevel::Current
+            }
             Level::Linearizable => ReadLevel::Linearizable,
             Level::Primary if Self::is_primary(&self.shard) => ReadLevel::Any,
             Level::Primary => {
@@ -321,7 +321,7 @@ impl LocalSession {
             && matches!(open, Open::Writer { .. })
             && Self::is_primary(&self.shard)
         {
-            self.shard.check_lease(bounds.left()).await?;
+            self.shard.read_barrier(ReadLevel::Leased, bounds.left()).await?;
         }
         let (left, cancel) = (bounds.left(), &bounds.cancel);
         match open {
@@ -381,7 +381,17 @@ impl LocalSession {
         let (left, cancel) = (bounds.left(), &bounds.cancel);
         let (length, trial) = (length_of(&call), trial_of(&call, self.is_repeatable));
         let done = if matches!(call.statement.kind(), Kind::Read) {
-            writer.try_short(left, cancel, trial, length, reading(call, spool)).await
+            // A replaced primary would miss the commits of its successor.
+            let confirmed = match level_on_primary(&call) {
+                level @ (ReadLevel::Current | ReadLevel::Linearizable) => {
+                    self.shard.read_barrier(level, left).await
+                }
+                _ => Ok(()),
+            };
+            match confirmed {
+                Ok(()) => writer.try_short(left, cancel, trial, length, reading(call, spool)).await,
+                Err(error) => Err(error),
+            }
         } else {
             let work = move |executor: &mut Executor, _: &Turn| {
                 execute(executor, &call, Rows::new(&spool))
@@ -496,6 +506,17 @@ impl Answer {
             token: None,
             writes: None,
         }
+    }
+}
+
+/// The barrier before a read that has to run on the primary.
+fn level_on_primary(call: &Call) -> ReadLevel {
+    match Freshness::of(&call.context.settings) {
+        Freshness::Any => ReadLevel::Any,
+        Freshness::Bounded(age) => ReadLevel::Bounded(age),
+        Freshness::Session => ReadLevel::Leased,
+        Freshness::PreferCurrent | Freshness::Current => ReadLevel::Current,
+        Freshness::Linearizable => ReadLevel::Linearizable,
     }
 }
 

@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rung_proto::NodeId;
-use rung_shard::{Cancel, Directory, ShardPlace};
+use rung_shard::{Cancel, Directory, ShardError, ShardPlace};
 use rung_sql::advisory::LockLife;
 use rung_sql::{SqlError, SqlState};
 use tokio::sync::watch;
 
 use super::failure::{locks_lost, outcome_unknown, transaction_lost};
+use super::fallback::Outage;
 use super::{Answer, Bounds, Cancellation, Failure, Level, LocalSession, Open, Operation};
 use crate::link::Link;
 use crate::server::Shared;
@@ -79,6 +80,15 @@ impl Backend {
             last: Place::Here,
             snapshot_level: Level::Any,
         }
+    }
+
+    /// Another backend for the same user and shard.
+    pub(super) fn sibling(&self) -> Self {
+        Self::new(self.shared.clone(), &self.database, self.mark.clone(), Cancellation::default())
+    }
+
+    pub(super) fn outage(&self) -> Arc<Outage> {
+        Arc::clone(&self.mark.outage)
     }
 
     /// The node that did the last operation, if that was not this one.
@@ -213,22 +223,25 @@ impl Backend {
         level: Level,
         bounds: &Bounds,
     ) -> Result<Answer, Failure> {
+        let began = Instant::now();
+        let fallback = match level {
+            Level::Current { token, may_fall_back: true } => Some(Level::Session(token)),
+            _ => None,
+        };
+        let is_outage = fallback.is_some() && self.mark.outage.applies();
         if level != Level::Primary
-            && let Some(place) = self.near_place()?
+            && !is_outage
+            && let Some(answer) = self.at_replica(&operation, level, bounds).await?
         {
-            let level = self.with_mark(level);
-            operation.set_level(level);
-            let served = served_as(level);
-            match self.at(place, operation.clone(), bounds).await {
-                Ok(answer) => {
-                    self.shared.statistics.served(served);
-                    return Ok(answer);
-                }
-                Err(Failure::TooFarBehind | Failure::NotDone { .. } | Failure::Unknown(_)) => {}
-                // The primary decides which generation is current.
-                Err(Failure::WrongGeneration(_)) => {}
-                Err(failure) => return Err(failure),
-            }
+            self.shared.statistics.served(served_as(level));
+            return Ok(answer);
+        }
+        if let Some(fallback) = fallback
+            && (is_outage || self.finds_no_primary(&operation, began, bounds).await?)
+            && let Some(answer) = self.at_replica(&operation, fallback, bounds).await?
+        {
+            self.shared.statistics.served(Served::ReadFallback);
+            return Ok(answer);
         }
         let at_primary = self.with_mark(level);
         operation.set_level(at_primary);
@@ -245,6 +258,47 @@ impl Backend {
         };
         self.shared.statistics.served(Served::ReadPrimary);
         Ok(answer)
+    }
+
+    /// `None` if no nearby replica can serve the level.
+    async fn at_replica(
+        &mut self,
+        operation: &Operation,
+        level: Level,
+        bounds: &Bounds,
+    ) -> Result<Option<Answer>, Failure> {
+        let Some(place) = self.near_place()? else { return Ok(None) };
+        let mut operation = operation.clone();
+        operation.set_level(self.with_mark(level));
+        match self.at(place, operation, bounds).await {
+            Err(Failure::TooFarBehind | Failure::NotDone { .. } | Failure::Unknown(_)) => Ok(None),
+            // The primary decides which generation is current.
+            Err(Failure::WrongGeneration(_)) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    async fn finds_no_primary(
+        &mut self,
+        operation: &Operation,
+        began: Instant,
+        bounds: &Bounds,
+    ) -> Result<bool, Failure> {
+        let (Operation::Describe { call, .. }
+        | Operation::Read { call, .. }
+        | Operation::Run { call, .. }) = operation
+        else {
+            return Ok(false);
+        };
+        // A task, so that an outage also begins if every read has a short statement timeout.
+        let search = tokio::spawn(self.begins_outage(&call.context, began));
+        tokio::select! {
+            is_outage = search => Ok(is_outage.unwrap_or(false)),
+            () = bounds.cancel.canceled() => Err(ShardError::Canceled.into()),
+            () = tokio::time::sleep_until(bounds.deadline.into()) => {
+                Err(ShardError::TimedOut("waited for a primary").into())
+            }
+        }
     }
 
     /// Fills in what the user has seen.
@@ -275,7 +329,7 @@ impl Backend {
 
     /// Has something done at the primary. What is known not to have been done is
     /// tried again for a bounded time, wherever the primary is then.
-    async fn at_primary(
+    pub(super) async fn at_primary(
         &mut self,
         operation: Operation,
         bounds: &Bounds,
@@ -318,7 +372,8 @@ impl Backend {
     }
 
     /// A primary may not know yet that it was replaced. Before a snapshot is opened on it, a
-    /// read at the session's level proves that its data is recent enough.
+    /// read at the session's level proves that its data is recent enough. Since format 19, the
+    /// primary checks that itself.
     async fn at_confirmed(
         &mut self,
         place: Place,
@@ -328,6 +383,7 @@ impl Backend {
         let level = self.snapshot_level;
         if let Operation::Run { call, open: Open::Snapshot(Level::Primary) } = &operation
             && matches!(level, Level::Linearizable | Level::Bounded(_))
+            && self.shared.format.load(Ordering::Relaxed) < Level::CURRENT_SINCE
         {
             let call = internal_call("SELECT 1", &call.context)?;
             self.at(place, Operation::Read { call, level }, bounds).await?;
@@ -492,6 +548,7 @@ fn served_as(level: Level) -> Served {
         Level::Any => Served::ReadAny,
         Level::Bounded(_) => Served::ReadBounded,
         Level::Session(_) => Served::ReadSession,
+        Level::Current { .. } => Served::ReadCurrent,
         Level::Linearizable => Served::ReadLinearizable,
         Level::Primary => Served::ReadPrimary,
     }

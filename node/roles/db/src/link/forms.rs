@@ -191,10 +191,14 @@ impl CallForm {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum LevelForm {
     Any,
-    Bounded { milliseconds: u64 },
+    Bounded {
+        milliseconds: u64,
+    },
     Session,
     Linearizable,
     Primary,
+    /// Since cluster format 19.
+    Current,
 }
 
 /// A level, and the token of it as text.
@@ -203,16 +207,19 @@ fn level_form(level: Level) -> (LevelForm, Option<String>) {
         Level::Any => (LevelForm::Any, None),
         Level::Bounded(age) => (LevelForm::Bounded { milliseconds: age.as_millis() as u64 }, None),
         Level::Session(token) => (LevelForm::Session, token.map(|token| token.to_string())),
+        Level::Current { token, .. } => (LevelForm::Current, token.map(|token| token.to_string())),
         Level::Linearizable => (LevelForm::Linearizable, None),
         Level::Primary => (LevelForm::Primary, None),
     }
 }
 
 fn level(form: LevelForm, token: Option<&str>) -> Option<Level> {
+    let token = token.map(|token| token.parse()).transpose().ok()?;
     Some(match form {
         LevelForm::Any => Level::Any,
         LevelForm::Bounded { milliseconds } => Level::Bounded(Duration::from_millis(milliseconds)),
-        LevelForm::Session => Level::Session(token.map(|token| token.parse()).transpose().ok()?),
+        LevelForm::Session => Level::Session(token),
+        LevelForm::Current => Level::Current { token, may_fall_back: false },
         LevelForm::Linearizable => Level::Linearizable,
         LevelForm::Primary => Level::Primary,
     })

@@ -49,7 +49,7 @@ impl Session {
         }
         // What is known to be written must be in it, or it would not hold for a moment.
         let level = match (self.level(), self.news(began).await) {
-            (Level::Linearizable, _) => Level::Linearizable,
+            (level @ (Level::Linearizable | Level::Current { .. }), _) => level,
             (_, Some(news)) => Level::Session(self.mark.highest(Some(news.writes.seen))),
             (level, None) => level,
         };
@@ -82,9 +82,11 @@ impl Session {
     /// What was written to the database, as fresh as the session's reads have to be.
     async fn news(&mut self, began: Instant) -> Option<Arc<News>> {
         let moment = match self.level() {
-            Level::Linearizable | Level::Primary => began,
+            Level::Current { may_fall_back: false, .. } | Level::Linearizable | Level::Primary => {
+                began
+            }
             Level::Bounded(age) => began.checked_sub(age)?,
-            Level::Any | Level::Session(_) => began.checked_sub(MOMENT)?,
+            Level::Any | Level::Session(_) | Level::Current { .. } => began.checked_sub(MOMENT)?,
         };
         let seen: Option<Token> = self.mark.highest(self.token);
         let place = self.shared.news.place(&self.context.database);

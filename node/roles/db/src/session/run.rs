@@ -249,11 +249,18 @@ impl Session {
 
     /// How fresh the next read must be.
     pub(super) fn level(&self) -> Level {
+        let format = self.shared.format.load(std::sync::atomic::Ordering::Relaxed);
         match self.settings.freshness() {
+            freshness @ (Freshness::PreferCurrent | Freshness::Current)
+                if format >= Level::CURRENT_SINCE =>
+            {
+                let may_fall_back = freshness == Freshness::PreferCurrent;
+                Level::Current { token: self.token, may_fall_back }
+            }
             Freshness::Any => Level::Any,
             Freshness::Bounded(age) => Level::Bounded(age),
-            Freshness::Session => Level::Session(self.token),
-            Freshness::Linearizable => Level::Linearizable,
+            Freshness::Session | Freshness::PreferCurrent => Level::Session(self.token),
+            Freshness::Linearizable | Freshness::Current => Level::Linearizable,
         }
     }
 

@@ -23,16 +23,27 @@ pub enum Freshness {
     Bounded(Duration),
     /// All that the app has written, and read before.
     Session,
+    /// `Current`, or `Session` while no primary responds.
+    PreferCurrent,
+    /// Like `Linearizable`, but the primary may rely on its read lease.
+    Current,
     /// All that was acknowledged to anybody.
     Linearizable,
 }
 
 impl Freshness {
+    /// The level of a session with these settings.
+    pub(crate) fn of(settings: &BTreeMap<String, String>) -> Freshness {
+        settings.get("rung.read").and_then(|it| Self::parse(it)).unwrap_or(Self::PreferCurrent)
+    }
+
     fn parse(text: &str) -> Option<Freshness> {
         let text = text.trim().to_ascii_lowercase();
         match text.as_str() {
             "any" => Some(Freshness::Any),
             "session" => Some(Freshness::Session),
+            "prefer-current" => Some(Freshness::PreferCurrent),
+            "current" => Some(Freshness::Current),
             "linearizable" => Some(Freshness::Linearizable),
             _ => {
                 let age = text.strip_prefix("bounded")?;
@@ -197,10 +208,7 @@ impl Settings {
     }
 
     pub fn freshness(&self) -> Freshness {
-        if !self.values.contains_key("rung.read") {
-            return Freshness::Session;
-        }
-        Freshness::parse(self.value("rung.read")).unwrap_or(Freshness::Session)
+        Freshness::of(&self.values)
     }
 
     pub fn isolation(&self, name: &str) -> Isolation {
@@ -280,7 +288,10 @@ fn normal_form(known: &Setting, value: &str, current: &str) -> Result<String, Sq
         }),
         Form::ReadLevel => {
             Freshness::parse(value).ok_or_else(|| {
-                refuse().hint("specify 'any', 'bounded 200ms', 'session' or 'linearizable'")
+                refuse().hint(
+                    "specify 'any', 'bounded 200ms', 'session', 'prefer-current', 'current' or \
+                     'linearizable'",
+                )
             })?;
             Ok(value.trim().to_ascii_lowercase())
         }

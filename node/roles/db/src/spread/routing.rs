@@ -205,7 +205,10 @@ impl Hands {
             Operation::Run { .. } | Operation::CopyIn { .. } if opens && self.is_repeatable => {
                 self.open_repeatable(shard, operation, limit).boxed().await
             }
-            Operation::Read { level: Level::Session(given), .. } if shard != 0 => {
+            Operation::Read {
+                level: Level::Session(given) | Level::Current { token: given, .. },
+                ..
+            } if shard != 0 => {
                 // What came with the statement is a position of shard 0.
                 *given = self.given.iter().find(|token| token.shard == shard).copied();
                 self.shard(shard).perform(operation, limit).await

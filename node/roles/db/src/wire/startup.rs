@@ -366,11 +366,14 @@ fn settings(shared: &Shared, user: &User, wishes: &Wishes) -> Result<Settings, S
     for (name, value) in &wishes.settings {
         settings.set(name, Some(value))?;
     }
+    let mut read_level = user.read_level;
     if settings.value("rung.role") == "replica" {
+        read_level = "session";
         settings.set("default_transaction_read_only", Some("on"))?;
         settings.set_fixed("in_hot_standby", "on");
-    } else if user.reads_newest && !wishes.settings.iter().any(|(name, _)| name == "rung.read") {
-        settings.set("rung.read", Some("linearizable"))?;
+    }
+    if !settings.values().contains_key("rung.read") && settings.value("rung.read") != read_level {
+        settings.set("rung.read", Some(read_level))?;
     }
     settings.keep_as_initial();
     Ok(settings)

@@ -248,7 +248,7 @@ async fn start_node(
         name: name.to_owned(),
         verifier: VERIFIER.parse::<ScramVerifier>().unwrap(),
         databases,
-        reads_newest: false,
+        read_level: "prefer-current",
         is_operator,
     };
     let users = vec![

@@ -57,6 +57,22 @@ impl World {
         }
     }
 
+    /// Reads the position of every leased primary, also while the other clients are blocked.
+    pub async fn read_under_leases(self: Arc<Self>) {
+        let mut newest = 0;
+        while !self.over.load(Ordering::Relaxed) {
+            let shards = self.cluster.shards();
+            newest = shards.iter().map(|it| it.1.position().sequence).fold(newest, u64::max);
+            for (id, shard) in shards {
+                if shard.group().is_current() && shard.position().sequence < newest {
+                    let at = shard.position();
+                    self.cluster.wrong(format!("a stale read on {id}: {at} after {newest}"));
+                }
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     /// A new transaction that will append to these registers.
     pub fn transaction(&self, registers: Vec<i64>) -> Id {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
@@ -382,14 +398,15 @@ impl Client {
     }
 
     fn level(&mut self) -> (Level, ReadLevel) {
-        match (self.rng.random_range(0..5), self.session) {
+        match (self.rng.random_range(0..7), self.session) {
             (0, _) | (1, None) => (Level::Any, ReadLevel::Any),
             (1, Some(token)) => (Level::Session, ReadLevel::Session(token)),
             (2, _) => {
                 let age = Duration::from_millis(self.rng.random_range(0..300));
                 (Level::Bounded(age), ReadLevel::Bounded(age))
             }
-            _ => (Level::Linearizable, ReadLevel::Linearizable),
+            (3, _) => (Level::Linearizable, ReadLevel::Linearizable),
+            _ => (Level::Linearizable, ReadLevel::Current),
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rung_consensus::simulation::Links;
-use rung_consensus::{Consensus, ConsensusConfig, GroupConfig};
+use rung_consensus::{Consensus, ConsensusConfig, GroupConfig, LeaseConfig};
 use rung_pages::Disk;
 use rung_pages::simulation::{Failure, Power};
 use rung_proto::{Generation, GroupId, NodeId};
@@ -20,6 +20,7 @@ use crate::run::Bug;
 use crate::snapshot_disk::SnapshotDisk;
 
 pub const GROUP: GroupId = GroupId(5);
+const HEARTBEAT: Duration = Duration::from_millis(25);
 
 /// One life of a node. Clones are the same life.
 #[derive(Clone)]
@@ -63,14 +64,17 @@ pub struct Node {
     seed: u64,
     lives: u64,
     bug: Bug,
+    /// Whether the group sleeps, which it does in every other run.
+    sleeps: bool,
 }
 
 impl Node {
     pub fn new(id: NodeId, dir: PathBuf, seed: u64, bug: Bug) -> Self {
         std::fs::create_dir_all(&dir).expect("a directory of a node");
+        let sleeps = seed.is_multiple_of(2);
         let seed = seed.wrapping_mul(31).wrapping_add(id.0);
         let (log, power) = (SimDisk::new(seed), Power::on(&dir, seed | 1));
-        Self { id, dir, log, power, seed, lives: 0, bug }
+        Self { id, dir, log, power, seed, lives: 0, bug, sleeps }
     }
 
     /// Starts the node, whose former life has ended.
@@ -104,6 +108,11 @@ impl Node {
             wal: wal.clone(),
             network: Arc::new(links.link(self.id, self.lives)),
         });
+        consensus.allow_leases(self.leases());
+        if self.sleeps {
+            consensus.adapt_elections(|| true);
+            consensus.allow_sleep(HEARTBEAT, || true);
+        }
         // From here on the node hears the others, as it does while a real one starts.
         links.plug(self.id, self.lives, consensus.clone());
         match Shard::open(self.config(), &consensus, first).await {
@@ -119,9 +128,19 @@ impl Node {
         }
     }
 
+    /// The lease clock of each life is up to 9% slow or fast.
+    fn leases(&self) -> LeaseConfig {
+        let percent = 91 + (self.seed.wrapping_add(self.lives * 7) % 19) as u32;
+        let started = std::time::Instant::now();
+        let config = LeaseConfig::new(HEARTBEAT * 3, move || started.elapsed() * percent / 100);
+        let usable_percent = if self.bug == Bug::LongLease { 400 } else { config.usable_percent };
+        LeaseConfig { max: Duration::from_millis(110), usable_percent, ..config }
+    }
+
     fn config(&self) -> ShardConfig {
         let group = GroupConfig {
-            heartbeat: Duration::from_millis(25),
+            heartbeat: HEARTBEAT,
+            commit_delay: Some(Duration::from_millis(20)),
             election: (Duration::from_millis(60), Duration::from_millis(110)),
             keep_entries: 10,
             snapshot_deadline: Duration::from_secs(3),

@@ -37,12 +37,13 @@ pub enum Bug {
     SkipCheckpointSync,
     SkipValidation,
     IgnoreClaims,
+    LongLease,
 }
 
 impl Bug {
     pub fn put_into(self, faults: &mut Faults) {
         match self {
-            Bug::None | Bug::SkipLogSync => {}
+            Bug::None | Bug::SkipLogSync | Bug::LongLease => {}
             Bug::AcknowledgeBeforeQuorum => faults.acknowledge_early = true,
             Bug::SkipUndo => faults.pages.skip_undo = true,
             Bug::SkipValidation => faults.skip_validation = true,
@@ -76,6 +77,7 @@ async fn simulate(seed: u64, bug: Bug, time: Duration) -> Verdicts {
     make_tables(&cluster).await;
     let clients: Vec<_> =
         (0..CLIENTS).map(|n| tokio::spawn(Client::new(&world, seed, n).work())).collect();
+    tokio::spawn(Arc::clone(&world).read_under_leases());
     let rng = StdRng::seed_from_u64(seed ^ 0x7472_6f75_626c_6531);
     let mut troubles = Troubles { cluster: Arc::clone(&cluster), rng };
     let until = Instant::now() + time;

@@ -115,3 +115,8 @@ fn a_draft_that_does_not_claim_what_it_has_read_is_caught() {
 fn a_draft_that_is_kept_whatever_it_comes_to_is_caught() {
     caught(Bug::SkipValidation);
 }
+
+#[test]
+fn a_lease_that_outlasts_the_promises_is_caught() {
+    caught(Bug::LongLease);
+}

@@ -31,7 +31,7 @@ impl Troubles {
 
     pub async fn next(&mut self) {
         sleep(self.time(600)).await;
-        match self.rng.random_range(0..17) {
+        match self.rng.random_range(0..19) {
             0..4 => self.crash().await,
             4 => self.crash_all().await,
             5 | 6 => self.fail_files().await,
@@ -47,6 +47,7 @@ impl Troubles {
             13 => self.cluster.links.set_weather(Weather::FAIR),
             14 => self.hand_over().await,
             15 => self.suspect().await,
+            16 | 17 => self.reject_ports().await,
             _ => self.replace().await,
         }
     }
@@ -163,6 +164,28 @@ impl Troubles {
                 group.suspect_leader(leader, true).await;
             }
         }
+    }
+
+    /// A firewall rejects the traffic of a live primary, which the others take for its exit. One
+    /// of them may also restart and forget its promise.
+    async fn reject_ports(&mut self) {
+        let Some((primary, _)) = self.cluster.primary() else { return };
+        self.cluster.note(format!("the ports of node {} reject", primary.0));
+        let others: Vec<_> = self.cluster.ids().into_iter().filter(|id| *id != primary).collect();
+        for other in &others {
+            self.cluster.links.cut(primary, *other);
+            self.cluster.links.cut(*other, primary);
+        }
+        if self.rng.random_bool(0.3) {
+            self.cluster.crash(others[0], End::Kill).await;
+            self.cluster.start(others[0]).await;
+        }
+        for (id, campaigns) in others.into_iter().zip([false, true]) {
+            if let Some(life) = self.cluster.life(id) {
+                life.shard.group().suspect_leader(primary, campaigns).await;
+            }
+        }
+        self.mend_later();
     }
 
     async fn replace(&mut self) {

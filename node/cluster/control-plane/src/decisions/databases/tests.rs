@@ -316,6 +316,7 @@ fn a_deploy_of_an_app_with_a_database_waits_for_it_first() {
         locale: None,
         pool: None,
         replica_reads: false,
+        consistency: None,
         limits: Default::default(),
     });
     let prepared =
