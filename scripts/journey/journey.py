@@ -11,13 +11,14 @@ import sys
 import tempfile
 import textwrap
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import shop
 import visitors
+from experience import Experience, measure
 from journey_page import write_page
 from photographer import Photographer
 from visitors import SITE, Names, Visit, Visitors
@@ -61,6 +62,9 @@ class Rung:
     began: float
     commands: list[str]
     took: float = 0.0
+    experiences: dict[str, Experience] = field(default_factory=dict)
+    # Of all nodes, per request of the steady visitors.
+    cpu_ms: float = 0.0
 
 
 class Cluster:
@@ -125,6 +129,18 @@ class Cluster:
                 raise SystemExit(f"journey: gave up after {patience} s waiting until {what}")
             time.sleep(0.3)
 
+    def cpu_seconds(self) -> float:
+        # Linux encodes the clock of clock_getcpuclockid(3) like this.
+        return sum(time.clock_gettime(~node.pid << 3 | 2) for node in self.nodes.values())
+
+    def is_at_home(self) -> bool:
+        """Whether the database's primary and a healthy instance are at the app's live home."""
+        status = self.status()
+        app = next((it for it in status.get("apps", []) if it["name"] == "photos"), {})
+        nodes = [node for node in self.nodes if self.dcs[node] == app.get("home")]
+        has_primary = any(it["database"] == "photos" and it["primary"] in nodes for it in status["db"])
+        return has_primary and any(it["node"] in nodes and it["state"] == "healthy" for it in app["web"]["instances"])
+
     def can_lose(self, what: str) -> bool:
         return self.run("can-lose", what).returncode == 0
 
@@ -171,8 +187,24 @@ class Journey:
         if not self.visitors.threads:
             self.visitors.start()
             self.photographer.start()
+        if self.apart > 10 and "west" in self.cluster.dcs.values():
+            self.cluster.until("the app is at its home", self.cluster.is_at_home)
+        cpu, requests = self.cluster.cpu_seconds(), len(self.visitors.visits)
         time.sleep(self.rest)
+        rung.cpu_ms = (self.cluster.cpu_seconds() - cpu) * 1000 / max(len(self.visitors.visits) - requests, 1)
         self.report(rung.began)
+        for visitor, dc in [("near", "east"), ("far", "west")]:
+            rung.experiences[visitor] = self.visit_from(dc)
+            say(f"  {visitor} visitor ({dc}): {rung.experiences[visitor]}")
+        say(f"  {rung.cpu_ms:.1f} ms of CPU time per request")
+
+    def visit_from(self, dc: str) -> Experience:
+        """The visitor uses the load balancer of its region, or else crosses the distance to another."""
+        nodes = self.cluster.status()["nodes"]
+        balancers = {it["dc"]: it["name"] for it in nodes if "lb" in it["roles"] and it["name"] in self.cluster.nodes}
+        entrance = next(it for it in [dc, "east", *balancers] if it in balancers)
+        address, distance_ms = self.cluster.address(balancers[entrance]), 0 if entrance == dc else self.apart
+        return measure(self.names, address, distance_ms, int(5 * self.rest))
 
     def report(self, since: float) -> None:
         seen = [visit for visit in self.visitors.visits if visit.at >= since]
@@ -340,7 +372,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="journey.sh")
     parser.add_argument("--rung", required=True, help=argparse.SUPPRESS)
     parser.add_argument("--short", action="store_true", help="rest for a second after each step, half the visitors, and longer timeouts")
-    parser.add_argument("--apart", type=int, default=0, metavar="MS", help="round trip between data centers")
+    parser.add_argument("--apart", type=int, default=80, metavar="MS", help="round trip between data centers")
     parser.add_argument("--page", default="journey.html", help="where the page is written")
     parser.add_argument("--picture", default="", help="where a picture of it is written, if anywhere")
     options = parser.parse_args()
@@ -370,6 +402,7 @@ def main() -> None:
             f"{len(journey.visitors.written)} rows written, {len(missing)} lost; "
             f"{time.monotonic() - journey.begun:.0f} s. The page: {options.page}")
         sound = not missing and not failed and not jobs_lost and not unreadable and not photos.refused
+        sound &= not any(it.failed or it.stale for rung in journey.rungs for it in rung.experiences.values())
     finally:
         cluster.end()
         if sound:

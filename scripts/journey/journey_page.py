@@ -60,6 +60,33 @@ def plot(lines: list[tuple[str, list[float]]], marks: list[float], unit: str) ->
     return "\n".join([*out, "</svg>"])
 
 
+def bars(series: list[tuple[str, list[float]]]) -> str:
+    """A group of bars for each step, each labelled with its value."""
+    top, steps = max(max(values) for _, values in series), len(series[0][1])
+    across = WIDTH / steps
+    width = across * 0.7 / len(series)
+    out = [f'<svg viewBox="0 0 {WIDTH} {HEIGHT + TOP + 18}" role="img">']
+    for index, (color, values) in enumerate(series):
+        for step, value in enumerate(values):
+            x, height = (step + 0.15) * across + index * width, HEIGHT * value / top
+            y = TOP + HEIGHT - height
+            out.append(f'<rect x="{x:.1f}" y="{y:.1f}" width="{width - 2:.1f}" height="{height:.1f}" fill="var(--{color})"/>')
+            out.append(f'<text x="{x + width / 2 - 1:.1f}" y="{y - 4:.1f}" text-anchor="middle">{value:.{int(value < 10)}f}</text>')
+    for step in range(steps):
+        out.append(f'<text x="{(step + 0.5) * across:.1f}" y="{TOP + HEIGHT + 14}" text-anchor="middle">step {step + 1}</text>')
+    return "\n".join([*out, "</svg>"])
+
+
+def settled_plots(rungs: list[Rung]) -> list[tuple[str, str]]:
+    visitors = [(color, [rung.experiences[who] for rung in rungs]) for who, color in [("near", "line"), ("far", "late")]]
+    legend = "median in ms for a visitor near the first server (green) and a far one (orange)"
+    return [
+        (f"A page: {legend}", bars([(color, [it.page_ms for it in steps]) for color, steps in visitors])),
+        (f"A write: {legend}", bars([(color, [it.write_ms for it in steps]) for color, steps in visitors])),
+        ("CPU time of all nodes per request, in ms", bars([("soft", [rung.cpu_ms for rung in rungs])])),
+    ]
+
+
 def row(number: int, rung: Rung, visits: list[Visit]) -> str:
     failed = sum(1 for visit in visits if visit.problem)
     slowest = max((visit.took for visit in visits), default=0.0) * 1000
@@ -115,8 +142,11 @@ def write_page(path: str, rungs: list[Rung], visitors: Visitors, missing: int, p
     )
     summary = (f"{len(visitors.visits)} requests, {int(sum(failed))} failed. "
                f"{len(visitors.written)} rows written and acknowledged, {missing} lost.")
+    stale = sum(it.stale for rung in rungs for it in rung.experiences.values())
+    summary += f" {stale} pages missed the visitor's own write."
+    plots = settled_plots(rungs)
+    settled = "\n".join(f"<h2>{title}</h2>\n{drawn}" for title, drawn in plots)
     if picture:
-        plots = [("Requests a second: answered, failed", rate), ("Milliseconds: median, 99 of 100", late)]
         write_picture(picture, rungs, plots, summary)
     with open(path, "w", encoding="utf-8") as file:
         file.write(f"""<!doctype html>
@@ -124,6 +154,7 @@ def write_page(path: str, rungs: list[Rung], visitors: Visitors, missing: int, p
 <title>Rung: from one server to three data centers</title><style>{STYLE}</style>
 <h1>From one server to three data centers, while it is visited</h1>
 <p>{summary}</p>
+{settled}
 <h2>Requests a second<span class="key" style="background:var(--line)"></span>answered
 <span class="key" style="background:var(--bad)"></span>failed</h2>
 {rate}

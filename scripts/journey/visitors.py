@@ -9,6 +9,7 @@ import ssl
 import struct
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 SITE = "photos.test"
@@ -148,7 +149,10 @@ class Visitors:
 
     def missing(self) -> list[int]:
         """What was acknowledged and is not there."""
-        return [number for number in sorted(self.written) if self.ask("GET", f"/people/{number}")]
+        numbers = sorted(self.written)
+        with ThreadPoolExecutor(16) as pool:
+            problems = pool.map(lambda number: self.ask("GET", f"/people/{number}"), numbers)
+            return [number for number, problem in zip(numbers, problems) if problem]
 
 
 def once(names: Names, place: str, method: str, path: str, body: bytes | None) -> str:

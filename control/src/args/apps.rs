@@ -90,6 +90,21 @@ pub enum AppCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Move an app's primaries, cache and processes to another data center
+    #[command(
+        after_help = "Load balancers in distant data centers send the app's requests to its home.\n\
+        Primaries that `ctl promote` has pinned stay where they are.\n\n\
+        Example:\n  \
+        ctl app home photos west"
+    )]
+    Home {
+        /// App name
+        app: String,
+        /// Data center name
+        dc: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Block client addresses or networks
     #[command(
         after_help = "Load balancers respond to them with 403. `ctl top --routes` lists the busiest\n\

@@ -29,6 +29,26 @@ pub enum DcCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Name the region of a data center, overriding its measured round trips
+    #[command(
+        after_help = "Two data centers with the same region count as near, and two with different\n\
+        regions as distant.\n\n\
+        Examples:\n  \
+        ctl dc region east us\n  \
+        ctl dc region east --none"
+    )]
+    Region {
+        /// Data center name
+        dc: String,
+        /// Region name
+        #[arg(required_unless_present = "none")]
+        region: Option<String>,
+        /// Use the measured round trips again
+        #[arg(long, conflicts_with = "region")]
+        none: bool,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Distribute new clients across data centers by weight
     #[command(
         after_help = "The weights apply to DNS responses and take effect within the TTL of 5 s. A data\n\

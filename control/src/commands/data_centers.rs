@@ -55,6 +55,9 @@ pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<
             let location = DcLocation { coordinates: at, countries, continents };
             return geo::change(screen, client, Change::LocateDc { dc, location }, &options).await;
         }
+        DcCommand::Region { dc, region, none: _, options } => {
+            (Change::SetRegion { dc, region }, options)
+        }
         DcCommand::Undrain { dc, options } => (Change::UndrainDc { dc }, options),
     };
     mutation::run(screen, client, change, &options).await
@@ -91,6 +94,10 @@ struct DataCenter {
     web: usize,
     /// Nodes that have keys of caches.
     caches: usize,
+    /// The apps that are at home there.
+    homes: Vec<String>,
+    /// By data center.
+    round_trips_ms: BTreeMap<String, f64>,
     /// What would not go on without it.
     breaks: Vec<String>,
 }
@@ -120,7 +127,15 @@ fn describe(name: &str, status: &Status, breaks: Vec<String>) -> DataCenter {
     let shards = status.db.iter().filter(|it| it.primary.as_deref().is_some_and(is_here));
     let web = status.apps.iter().flat_map(|app| &app.web.instances);
     let healthy = web.filter(|it| it.state == rung_proto::soft::InstanceState::Healthy);
+    let at_home = status.apps.iter().filter(|app| app.home.as_deref() == Some(name));
+    let round_trips = status.cluster.round_trips.iter().filter_map(|it| {
+        let (one, other) = &it.between;
+        let (_, peer) = [(one, other), (other, one)].into_iter().find(|(own, _)| *own == name)?;
+        Some((peer.clone(), f64::from(it.micros) / 1000.0))
+    });
     DataCenter {
+        homes: at_home.map(|app| app.name.clone()).collect(),
+        round_trips_ms: round_trips.collect(),
         name: name.to_owned(),
         nodes: nodes.len(),
         up: nodes.iter().filter(|node| node.state == NodeState::Alive).count(),
@@ -137,9 +152,20 @@ fn describe(name: &str, status: &Status, breaks: Vec<String>) -> DataCenter {
 }
 
 fn table(all: &[DataCenter]) -> Table {
-    let mut table =
-        Table::new(&["DC", "NODES", "SHARE", "WEB", "CACHES", "PRIMARIES", "REDUNDANT"]);
+    let mut table = Table::new(&[
+        "DC",
+        "NODES",
+        "SHARE",
+        "WEB",
+        "CACHES",
+        "PRIMARIES",
+        "HOMES",
+        "ROUND TRIPS",
+        "REDUNDANT",
+    ]);
     for dc in all {
+        let times =
+            Vec::from_iter(dc.round_trips_ms.iter().map(|(dc, ms)| format!("{dc} {ms:.1} ms")));
         let name = if dc.draining { format!("{} (drained)", dc.name) } else { dc.name.clone() };
         let tone = if dc.up == dc.nodes { Tone::Good } else { Tone::Bad };
         let loss = match dc.breaks.as_slice() {
@@ -156,6 +182,8 @@ fn table(all: &[DataCenter]) -> Table {
             dc.web.to_string().into(),
             dc.caches.to_string().into(),
             dc.primaries.len().to_string().into(),
+            dc.homes.len().to_string().into(),
+            if times.is_empty() { "-".into() } else { times.join(", ").into() },
             loss,
         ]);
     }

@@ -102,6 +102,8 @@ pub fn apps(apps: &[App]) -> Table {
     if has_maintenance {
         headings.push("MAINTENANCE");
     }
+    let has_homes = apps.iter().any(|app| app.home.is_some());
+    headings.extend(has_homes.then_some("HOME"));
     let has_previews = apps.iter().any(|app| app.expires_ms.is_some());
     headings.extend(has_previews.then_some("EXPIRES"));
     let mut table = Table::new(&headings);
@@ -131,6 +133,7 @@ pub fn apps(apps: &[App]) -> Table {
         if has_maintenance {
             row.push(if app.maintenance { Cell::toned("on", Tone::Warning) } else { "off".into() });
         }
+        row.extend(has_homes.then(|| app.home.as_deref().unwrap_or("-").into()));
         if has_previews {
             row.push(app.expires_ms.map_or_else(|| "-".to_owned(), super::time::short).into());
         }
@@ -242,6 +245,10 @@ pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64)
     );
     if !cluster.roles.is_empty() {
         out.push_str(&role_counts(&cluster.roles, columns, color));
+    }
+    for it in cluster.round_trips.iter().filter(|it| it.distant) {
+        let (one, other) = (clean(&it.between.0), clean(&it.between.1));
+        out.push_str(&format!("{one} and {other} are {} ms apart\n", it.micros / 1000));
     }
     let running: Vec<_> = status
         .operations

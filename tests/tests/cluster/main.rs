@@ -48,6 +48,7 @@ mod formation;
 mod full_disk;
 mod geo_dns;
 mod history;
+mod homes;
 mod https;
 mod idle_actors;
 mod images;

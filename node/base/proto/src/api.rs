@@ -234,6 +234,17 @@ pub struct Cluster {
     /// The platforms of the nodes that can run apps, such as `x86_64-debian-12`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub platforms: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub round_trips: Vec<RoundTrip>,
+}
+
+/// The measured round trip between two data centers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RoundTrip {
+    pub between: (String, String),
+    pub micros: u32,
+    /// Whether they are in different regions.
+    pub distant: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -295,6 +306,9 @@ pub struct App {
     /// Whether load balancers respond with 503 instead of forwarding its requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub maintenance: bool,
+    /// The data center of its primaries, cache and workers, if others are distant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// The client networks that get 403.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked: Vec<crate::Prefix>,

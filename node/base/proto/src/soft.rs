@@ -359,6 +359,9 @@ pub struct NodeSoftState {
     /// Live members that this node has been unable to reach directly for several seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
+    /// The recent minimum to each other data center, in microseconds. Only a few nodes measure.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub round_trips: std::collections::BTreeMap<String, u32>,
     /// Faults of this node's storage, and those that isolated nodes have reported to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub storage_faults: Vec<StorageFault>,
@@ -410,6 +413,7 @@ impl NodeSoftState {
             role_cpu: Vec::new(),
             busy_databases: Vec::new(),
             unreachable: Vec::new(),
+            round_trips: Default::default(),
             storage_faults: Vec::new(),
         }
     }

@@ -32,8 +32,8 @@ pub use archive::{ArchiveError, Limits, Summary, inspect};
 pub use manifest::{
     Balance, Bucket, Build, Cache, CacheScope, Cdn, Consistency, CronJob, Db, EnvRef, Eviction,
     Files, Image, Instances, MAX_REPLICAS, Manifest, ManifestError, Queue, Rate, Redis,
-    ResourceLimits, Routing, RunLimits, Strategy, Task, TransactionPool, Web, Worker, check_name,
-    check_variable, parse_manifest, parse_size,
+    ResourceLimits, Routing, RunLimits, Serve, Strategy, Task, TransactionPool, Web, Worker,
+    check_name, check_variable, parse_manifest, parse_size,
 };
 pub use pack::{PackError, Packed, pack, pack_to_vec, pack_with};
 pub use store::{Incoming, Store, StoreError};

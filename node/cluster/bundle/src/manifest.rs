@@ -46,7 +46,7 @@ pub use routing::{Balance, Rate, Routing};
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use services::{Service, ServiceLink};
 pub use volume::Volume;
-pub use web::{Strategy, Web};
+pub use web::{Serve, Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
 
 /// Its name in an app's folder.
@@ -234,7 +234,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
-            _ if self.db.is_some_and(|db| db.consistency.is_some()) => 19,
+            _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
             _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
             _ if self.db.is_some_and(|db| db.replica_reads) => 18,
             _ if self.env_refs.values().any(|it| it.template.is_some()) => 18,

@@ -7,6 +7,7 @@ pub mod databases;
 pub mod formats;
 pub mod instances;
 pub mod placement;
+pub mod regions;
 pub mod rollout;
 pub(crate) mod runs;
 pub mod scheduler;

@@ -32,7 +32,9 @@ pub use decisions::runs::platforms;
 pub use decisions::{autoscale, certificates, instances, placement, rollout, scheduler};
 pub use plans::{generation, plan};
 pub use queries::view::{self, View};
-pub use queries::{capacity, lifecycle, links, losses, sandbox, services, storage, volumes};
+pub use queries::{
+    capacity, lifecycle, links, losses, regions, sandbox, services, storage, volumes,
+};
 pub use reconcile::{Action, reconcile};
 pub use state::command::{self, Answer, Command, DatabaseCommand, Outcome, Proposal};
 pub use state::{Delta, State, Update, idempotency, name_servers, operation, sealed, secrets};

@@ -32,6 +32,7 @@ mod nodes;
 mod operators;
 pub(crate) mod previews;
 mod recovery;
+mod regions;
 mod registrar;
 mod restart;
 mod restore;
@@ -131,6 +132,8 @@ pub fn plan(
         Change::FailOver { dc, consent } => data_centers::fail_over(dc, *consent, state, view),
         Change::RecoverStores { consent } => recovery::recover_all(*consent, state, view),
         Change::SplitTraffic { shares } => data_centers::split(shares, state),
+        Change::MoveHome { app, dc } => regions::move_home(app, dc, state, view),
+        Change::SetRegion { dc, region } => regions::set_region(dc, region.as_ref(), state),
         Change::SetNear { dc, networks } => data_centers::set_near(dc, networks, state),
         Change::SetGeoDatabase { database } => geo::set_database(database.as_ref(), state),
         Change::LocateDc { dc, location } => geo::locate(dc, location, state),

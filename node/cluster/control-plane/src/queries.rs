@@ -12,6 +12,7 @@ pub mod losses;
 pub mod operators;
 pub mod passwords;
 pub(crate) mod progress;
+pub mod regions;
 pub mod restore;
 pub mod roles;
 pub mod sandbox;

@@ -115,6 +115,8 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::RecoverStores { .. }
         | Change::SplitTraffic { .. }
         | Change::SetNear { .. }
+        | Change::MoveHome { .. }
+        | Change::SetRegion { .. }
         | Change::LocateDc { .. }
         | Change::SetGeoDatabase { .. }
         | Change::LimitCaches { .. }

@@ -76,6 +76,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     findings.extend(ports::conflicts(running, &state, &ports).await);
     findings.extend(control(&state, view));
     findings.extend(lost_data_centers(&state, view));
+    findings.extend(rung_control_plane::regions::findings(&state, view));
     for shortage in rung_control_plane::scheduler::shortages(&state, view) {
         let next =
             "free disk space (for Redis, memory) on a node without that replica, or add a node";

@@ -50,6 +50,11 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         };
         roles.insert(role, count(want.min(state.nodes.len()), have));
     }
+    let round_trips = rung_control_plane::regions::round_trips(state, view).into_iter();
+    let round_trips = round_trips.map(|(between, micros)| {
+        let distant = !state.scheduling.regions.are_near(&between.0, &between.1);
+        rung_proto::api::RoundTrip { between, micros, distant }
+    });
     Cluster {
         name: state.cluster.name.clone(),
         id: state.cluster.id,
@@ -58,6 +63,7 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         leader: leader(view).map(|leader| state.node_name(leader)),
         roles,
         shares: state.shares.clone(),
+        round_trips: round_trips.collect(),
         platforms: rung_control_plane::platforms(state, view).into_iter().collect(),
     }
 }

@@ -4,6 +4,7 @@ mod control_replica;
 mod links;
 mod peers;
 mod role_cpu;
+mod round_trips;
 mod sampler;
 mod state_cache;
 
@@ -40,6 +41,7 @@ pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
         ChildSpec::group(role_actor::name(Role::Control), control).role(Role::Control),
         peers::spec(node),
         links::spec(node),
+        round_trips::spec(node),
         state_cache::spec(node),
         sampler::spec(node),
         kept_logs::spec(node),

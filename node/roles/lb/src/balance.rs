@@ -49,6 +49,7 @@ pub(crate) fn choose(app: &App, choice: &Choice<'_>, random: &mut Random) -> Opt
     let group = preferred_group(app, choice);
     let chosen = by_policy(app, group, choice, random)
         .or_else(|| by_policy(app, &app.ready, choice, random))
+        .or_else(|| power_of_two(&app.warm, choice, random))
         .or_else(|| last_resort(app, choice));
     chosen.map(|instance| InFlight::new(instance.clone(), false))
 }
@@ -173,8 +174,13 @@ fn least_connections<'a>(
 /// Nobody is good: rather one that was ejected, rather one on a suspected node,
 /// than none.
 fn last_resort<'a>(app: &'a App, choice: &Choice<'_>) -> Option<&'a Arc<Instance>> {
-    let untried =
-        || app.ready.iter().chain(&app.standby).filter(|instance| untried(instance, choice));
+    let untried = || {
+        app.ready
+            .iter()
+            .chain(&app.standby)
+            .chain(&app.warm)
+            .filter(|instance| untried(instance, choice))
+    };
     let load = |instance: &&Arc<Instance>| instance.in_flight.load(Relaxed);
     untried()
         .filter(|instance| !instance.avoided.load(Relaxed))

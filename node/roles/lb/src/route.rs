@@ -74,6 +74,8 @@ pub(crate) struct App {
     pub near: usize,
     /// See [`TargetState::Standby`](crate::TargetState::Standby).
     pub standby: Vec<Arc<Instance>>,
+    /// See [`TargetState::Warm`](crate::TargetState::Warm).
+    pub warm: Vec<Arc<Instance>>,
     /// Over `ready`; empty unless the policy hashes.
     pub ring: HashRing,
     /// What outlives a table.
@@ -266,6 +268,7 @@ mod tests {
                     has_queue: false,
                     blocked: Networks::default(),
                     standby: Vec::new(),
+                    warm: Vec::new(),
                     rate_limiter: None,
                     connections_per_ip: None,
                     tenant: Tenant::NODE,

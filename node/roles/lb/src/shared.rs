@@ -173,6 +173,7 @@ impl Shared {
             let (mut ready, mut standby, threads) = (Vec::new(), Vec::new(), self.threads);
             let of_app = lasting.apps.entry(route.name.clone());
             let of_app = of_app.or_insert_with(|| Arc::new(LastingApp::new(threads))).clone();
+            let mut warm = Vec::new();
             for target in &route.instances {
                 let avoided = lasting.avoided.entry(target.node).or_default().clone();
                 let age_ms = wall_ms as i64 - target.since_ms as i64;
@@ -184,10 +185,12 @@ impl Shared {
                 });
                 named.push(target.id);
                 instance.retired.store(target.state == TargetState::Draining, Relaxed);
-                instance.is_standby.store(target.state == TargetState::Standby, Relaxed);
+                let is_standby = matches!(target.state, TargetState::Standby | TargetState::Warm);
+                instance.is_standby.store(is_standby, Relaxed);
                 match target.state {
                     TargetState::Ready => ready.push(instance.clone()),
                     TargetState::Standby => standby.push(instance.clone()),
+                    TargetState::Warm => warm.push(instance.clone()),
                     TargetState::Draining => {}
                 }
             }
@@ -227,6 +230,7 @@ impl Shared {
                 ready,
                 near,
                 standby,
+                warm,
                 ring,
                 lasting: of_app,
             }));

@@ -189,6 +189,8 @@ pub enum TargetState {
     Ready,
     /// Replaced by a new release that is being watched. It gets requests only for comparison.
     Standby,
+    /// Distant from the app's home. It gets requests only while no ready instance can take them.
+    Warm,
     /// Finishes what it has; gets no new request.
     Draining,
 }

@@ -62,6 +62,16 @@ pub enum Change {
     RotatePasswords {
         app: String,
     },
+    /// Moves an app's primaries, cache and processes to the region of a data center.
+    MoveHome {
+        app: String,
+        dc: String,
+    },
+    /// Names the region of a data center, or leaves it to the measured round trips.
+    SetRegion {
+        dc: String,
+        region: Option<String>,
+    },
     /// Turns maintenance mode on or off. While it is on, load balancers respond with 503.
     SetMaintenance {
         app: String,

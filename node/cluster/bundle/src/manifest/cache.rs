@@ -20,6 +20,9 @@ pub struct Cache {
     /// Which nodes share its keys.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: CacheScope,
+    /// Whether `rung.toml` chose the scope. Otherwise the deploy sets it. Since format 19.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_scope: bool,
     /// How much of the memory should stay free, in percent; `ctl doctor` says when it does not.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headroom: u8,
@@ -122,7 +125,7 @@ pub(super) fn cache(text: &str, raw: RawCache) -> Result<Cache, ManifestError> {
             )
         })?,
     };
-    Ok(Cache { memory_bytes, policy, scope, headroom })
+    Ok(Cache { memory_bytes, policy, scope, has_scope: raw.scope.is_some(), headroom })
 }
 
 fn parse_headroom(text: &str) -> Option<u8> {

@@ -90,6 +90,9 @@ pub struct Web {
     /// Whether a deploy is watched on live traffic. The default is true. Since format 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_rollback: Option<bool>,
+    /// Since format 19.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serve: Option<Serve>,
     /// The folder that the node's PHP server serves, instead of a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document_root: Option<String>,
@@ -100,6 +103,15 @@ pub struct Web {
     pub strategy: Strategy,
     #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
     pub limits: ResourceLimits,
+}
+
+/// Where the requests of an app with a home run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Serve {
+    Home,
+    /// In the data center of the visitor's load balancer.
+    Nearest,
 }
 
 impl Web {
@@ -122,6 +134,7 @@ impl Web {
             compress: None,
             request_queue: None,
             auto_rollback: None,
+            serve: None,
             document_root: None,
             port: None,
             strategy: Strategy::default(),
@@ -184,6 +197,7 @@ pub(super) struct RawWeb {
     compress: Option<bool>,
     request_queue: Option<bool>,
     auto_rollback: Option<bool>,
+    serve: Option<Serve>,
     start_timeout: Option<Spanned<String>>,
     https: Option<Spanned<String>>,
     pub path: Option<Spanned<routing::Texts>>,
@@ -273,6 +287,7 @@ pub(super) fn web(
         compress: raw.compress,
         request_queue: raw.request_queue,
         auto_rollback: raw.auto_rollback,
+        serve: raw.serve,
         document_root: reader.optional(&raw.document_root, |path| document_root(path))?,
         port: port?,
         strategy: raw.strategy.unwrap_or_default(),

@@ -1,10 +1,12 @@
 //! Commands about apps, their releases and their instances.
 
+use rung_bundle::CacheScope;
 use rung_proto::api::Purge;
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
 use super::{Attempt, processes, refuse, runs};
 use crate::state::command::Command;
+use crate::state::regions::Regions;
 use crate::state::{
     AppRecord, InstanceRecord, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord, Update,
 };
@@ -221,7 +223,7 @@ impl Attempt<'_> {
         &mut self,
         name: &str,
         number: u32,
-        release: ReleaseRecord,
+        mut release: ReleaseRecord,
     ) -> Result<(), Failure> {
         let state = &self.machine.state;
         // Looked at when it was planned too, but two deploys may be planned at once.
@@ -243,6 +245,15 @@ impl Attempt<'_> {
         }
         if let Some(ttl_ms) = manifest.ttl_ms {
             app.expires_ms = Some(self.proposal.at_ms.saturating_add(ttl_ms));
+        }
+        if let Some(cache) = &mut release.manifest.cache {
+            if state.format < Regions::FORMAT {
+                // Older nodes would not store it.
+                cache.has_scope = false;
+            } else if !cache.has_scope && cache.scope == CacheScope::DataCenter {
+                let deployed = app.current_manifest().and_then(|manifest| manifest.cache);
+                cache.scope = deployed.map_or(CacheScope::Cluster, |cache| cache.scope);
+            }
         }
         app.releases.insert(number, release);
         app.last_release = number;

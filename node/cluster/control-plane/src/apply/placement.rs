@@ -15,6 +15,17 @@ impl Attempt<'_> {
             PlacementCommand::SetTraffic { app, traffic } => {
                 self.put_app(AppRecord { traffic: traffic.clone(), ..self.app(app)? });
             }
+            PlacementCommand::SetAppHome { app, dc } => {
+                self.put_app(AppRecord { home: dc.clone(), ..self.app(app)? });
+                if let Some(dc) = dc {
+                    self.event(
+                        "home",
+                        format!("the home of {app} is {dc}"),
+                        None,
+                        Some(app.clone()),
+                    );
+                }
+            }
             PlacementCommand::SetHomes { role, homes } => self.set_homes(*role, homes.clone()),
         }
         Ok(())

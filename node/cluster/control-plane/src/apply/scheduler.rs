@@ -13,6 +13,11 @@ impl Attempt<'_> {
         match *command {
             SchedulerCommand::SetPaused(paused) => settings.paused = paused,
             SchedulerCommand::SetHot(ref hot) => settings.hot.clone_from(hot),
+            SchedulerCommand::SetDistant(ref pairs) => settings.regions.distant.clone_from(pairs),
+            SchedulerCommand::NameRegion { ref dc, ref name } => {
+                settings.regions.names.remove(dc);
+                settings.regions.names.extend(name.clone().map(|name| (dc.clone(), name)));
+            }
             SchedulerCommand::Request => settings.requested_ms = Some(self.proposal.at_ms),
             SchedulerCommand::SetPool { role, record } => {
                 settings.pools.insert(role, record);

@@ -107,7 +107,9 @@ fn pool<'a>(
 /// Chooses the wanted number of owners from a pool.
 fn choose(role: Role, pool: &[&NodeRecord], state: &State, view: &View) -> BTreeSet<NodeId> {
     let record = state.role(role);
+    let app_homes = (role == Role::Cache).then(|| crate::queries::regions::cache_homes(state));
     let mut chosen = spread(pool, role, record.want as usize, |node| {
+        let is_away = app_homes.iter().flatten().all(|dc| state.is_away(node.id, Some(dc)));
         // An owner stays, whether it votes or not: voters give way to
         // public nodes, and the first node of all votes at first.
         let owner = record.owners.contains_key(&node.id);
@@ -115,7 +117,7 @@ fn choose(role: Role, pool: &[&NodeRecord], state: &State, view: &View) -> BTree
         let is_home = record.homes.contains(&node.id);
         let is_filling = !owner && rules(role).holds_copies && view.has_less_disk(node.id, ROOMY);
         let is_busy = !owner && view.voters.contains(&node.id);
-        (!is_home, !owner, is_filling, is_busy, owner && is_unnamed)
+        (is_away, !is_home, !owner, is_filling, is_busy, owner && is_unnamed)
     });
     if state.has_pool(role) {
         crate::decisions::scheduler::pool::widen(role, &mut chosen, pool, state);

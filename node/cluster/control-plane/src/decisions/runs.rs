@@ -223,7 +223,9 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
         // Runs are not measured. Each is assumed to keep one core busy.
         let crowding = (!host.fits(load), runs.processes * 1_000 / host.capacity.millicpus);
         let preference = (is_avoided, !has_release, is_leader, !runs_apps);
-        (!is_alive(*node, view), crowding, preference, runs.processes, host.share_of(load))
+        let is_away =
+            !matches!(run.kind, RunKind::Build { .. }) && state.is_away(*node, app.home.as_deref());
+        (!is_alive(*node, view), is_away, crowding, preference, runs.processes, host.share_of(load))
     };
     let affinity = Affinity::of_run(run, state).if_up(view);
     let hosts = placer.layout.hosts.iter().filter(|host| {

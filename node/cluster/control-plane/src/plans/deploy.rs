@@ -61,6 +61,16 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.push(runs::step(name, &app, number, RunKind::Release));
     }
     steps.extend(adopting.map(|app| adoption::resume(app, number, state)));
+    let is_postgres =
+        state.database(&app).map(|it| it.kind.engine()).or(manifest.db.and_then(|it| it.engine))
+            == Some(rung_proto::api::Engine::Postgres);
+    if manifest.web.serve == Some(rung_bundle::Serve::Nearest)
+        && (is_postgres || manifest.redis.is_some())
+    {
+        let warning = "warning: with serve = \"nearest\", each PostgreSQL or Redis command from a \
+                       distant data center takes a round trip";
+        steps.push(apply(warning, Vec::new()));
+    }
     for message in processes::after_deploy(&release, number, state, view) {
         let (name, kind) = (format!("warning: {message}"), "shortage".to_owned());
         let note = Command::Note { kind, message, node: None, app: Some(app.clone()) };

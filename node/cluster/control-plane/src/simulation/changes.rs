@@ -77,6 +77,8 @@ generators! { any;
     1 Upgrade { upgrade: any.upgrade() }
     1 DrainDc { dc: any.dc() }
     2 UndrainDc { dc: any.dc() }
+    3 MoveHome { app: any.app(), dc: any.dc() }
+    1 SetRegion { dc: any.dc(), region: any.flag().then(|| any.dc()) }
     1 FailOver { dc: any.dc(), consent: any.consent() }
     3 RecoverStores { consent: any.consent() }
     3 RecoverDatabase { database: any.store(), shard: 0, from: None, consent: any.consent() }

@@ -45,6 +45,9 @@ impl History {
         let random = &mut Random(seed);
         let dcs = &["east", "west", "north"][..random.between(1, 3) as usize];
         dcs.iter().cycle().take(random.between(3, 6) as usize).for_each(|dc| self.join(dc));
+        if seed % 2 == 1 {
+            self.world.set_round_trips(80_000);
+        }
         self.wait(5);
         for app in APPS {
             let bundle = if random.chance(10) { BAD_RELEASE } else { Digest([1; 32]) };

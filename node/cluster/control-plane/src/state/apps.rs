@@ -156,6 +156,9 @@ pub struct AppRecord {
     /// earlier defaults until its manifest chooses, because the new ones could slow it down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_local_defaults: bool,
+    /// The data center in whose region its primaries, cache, workers and cron jobs belong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.
@@ -173,7 +176,11 @@ impl AppRecord {
             Some(chosen) => chosen,
             // A job must find the row that it is about.
             None if manifest.is_some_and(|it| it.queues().is_some()) => Consistency::Current,
-            None if self.keeps_local_defaults => Consistency::Session,
+            None if self.keeps_local_defaults
+                && manifest.is_none_or(|it| it.web.serve.is_none()) =>
+            {
+                Consistency::Session
+            }
             None => Consistency::PreferCurrent,
         }
     }

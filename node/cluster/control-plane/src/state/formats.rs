@@ -9,10 +9,13 @@ use std::collections::BTreeMap;
 
 use rung_proto::{Code, Failure, Role};
 
-use crate::state::command::{BackupCommand, Command, DatabaseCommand};
+use crate::state::command::{
+    BackupCommand, Command, DatabaseCommand, PlacementCommand, SchedulerCommand,
+};
 use crate::state::database_upgrades::{self, UpgradeJob, UpgradeWork};
 use crate::state::idempotency::{self, Decision};
 use crate::state::operation::{NewOperation, StepRecord, Work};
+use crate::state::regions::Regions;
 use crate::state::rules::rules;
 use crate::state::{Pin, PublicAddress, RoleRecord, Scheduling, State, citus, role_of, staging};
 
@@ -84,9 +87,11 @@ impl Command {
             | Command::AssignRole { role, .. }
             | Command::ReleaseRole { role, .. } => role.format(),
             Command::StartOperation(new) => new.format(),
-            Command::Scheduler(super::command::SchedulerCommand::SetHot(_)) => {
-                Scheduling::GROW_FORMAT
-            }
+            Command::Placement(PlacementCommand::SetAppHome { .. })
+            | Command::Scheduler(
+                SchedulerCommand::SetDistant(_) | SchedulerCommand::NameRegion { .. },
+            ) => Regions::FORMAT,
+            Command::Scheduler(SchedulerCommand::SetHot(_)) => Scheduling::GROW_FORMAT,
             Command::Decide { decision: Decision::Start(new), .. } => {
                 new.format().max(idempotency::FORMAT)
             }
@@ -227,6 +232,7 @@ impl StepRecord {
             Work::Balanced { .. } => Scheduling::FORMAT,
             Work::Watch(_) => crate::state::rollout::FORMAT,
             Work::Split { .. } => Scheduling::GROW_FORMAT,
+            Work::AtHome { .. } => Regions::FORMAT,
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { job, .. })) => job.format(),

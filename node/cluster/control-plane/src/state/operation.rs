@@ -41,6 +41,8 @@ pub enum Work {
     RoleCount { role: Role },
     /// The scheduler has no move left in a pool, or in the whole cluster.
     Balanced { role: Option<Role> },
+    /// The app's primaries and processes are in the region of its home.
+    AtHome { app: String, dc: String },
     /// The node owns nothing and runs nothing.
     NodeEmpty { node: NodeId },
     /// A step of a rolling upgrade.

@@ -23,6 +23,8 @@ pub struct Scheduling {
     /// The shards that `ctl grow` found hot, by store. Their primaries are kept apart.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub hot: BTreeMap<String, BTreeSet<u32>>,
+    #[serde(skip_serializing_if = "super::regions::Regions::is_empty")]
+    pub regions: super::regions::Regions,
 }
 
 /// The pool of a store role. Its members are the role's owners.

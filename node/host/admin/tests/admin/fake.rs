@@ -244,6 +244,7 @@ pub fn status() -> Status {
             answered_by: "n1".to_owned(),
             leader: Some("n1".to_owned()),
             shares: BTreeMap::new(),
+            round_trips: Vec::new(),
             roles: BTreeMap::from([(Role::Lb, RoleCount { want: 2, have: 2 })]),
         },
         nodes: vec![
@@ -275,6 +276,7 @@ pub fn status() -> Status {
             release: 4,
             domain: Some("photos.test".to_owned()),
             maintenance: false,
+            home: None,
             blocked: Vec::new(),
             private: false,
             expires_ms: None,

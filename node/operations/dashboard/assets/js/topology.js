@@ -57,8 +57,13 @@ export function dataCenters(status) {
     const nodes = present.filter((node) => node.dc === name);
     const alive = nodes.filter((node) => node.state === "alive").length;
     const [verdict, reasons] = alive ? lossVerdict(name) : [badge("down", "bad"), null];
+    const homes = status.apps.filter((app) => app.home === name).length;
+    const roundTrips = (status.cluster.round_trips ?? []).filter((it) => it.between.includes(name));
+    const facts = roundTrips.map((it) => `${(it.micros / 1000).toFixed(1)} ms to ${it.between.find((dc) => dc !== name)}`);
+    if (homes) facts.unshift(`home of ${format.plural(homes, "app")}`);
     return h("div.card.stack.center", { key: name, style: { "--nodes": Math.min(4, nodes.length) } },
       h("div.row", h("h3", name), h("span.muted.grow", `${alive} of ${format.plural(nodes.length, "node")} up`), verdict),
+      facts.length > 0 && h("span.muted", facts.join(" · ")),
       h("div.nodes", nodes.map(nodeTile)),
       reasons);
   }));

@@ -61,11 +61,21 @@ pub fn directory(node: NodeId, dc: &str, state: &State) -> Directory {
 /// The same for apps of either scope.
 pub fn directories(node: NodeId, dc: &str, state: &State) -> Directories {
     let (near, all) = (of_dc(dc, state), everywhere(state));
-    if near.len() == all.len() {
-        return Directories::same(Directory::new(node, near));
-    }
     let directory = |members| Arc::new(Directory::new(node, members));
-    Directories { near: directory(near), everywhere: directory(all) }
+    let mut by_home = BTreeMap::new();
+    let homes = state.apps.values().filter(|app| app.cache().is_some()).filter_map(|app| {
+        let at_home = by_home.entry(app.home.as_deref()?).or_insert_with_key(|home| {
+            let mut members = all.clone();
+            members.retain(|member| !state.is_away(member.node, Some(home)));
+            (1..all.len()).contains(&members.len()).then(|| directory(members))
+        });
+        Some((app.name.clone(), at_home.clone()?))
+    });
+    let homes = homes.collect();
+    let everywhere = directory(all);
+    let is_same = near.len() == everywhere.members().len();
+    let near = if is_same { Arc::clone(&everywhere) } else { directory(near) };
+    Directories { near, everywhere, homes }
 }
 
 /// Apps that ask for much and rarely find it, with the part that hits, in percent.

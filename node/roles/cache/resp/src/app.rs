@@ -170,7 +170,7 @@ impl State {
             self.arrivals = None;
             self.all_outdated();
             self.handover.reset();
-            self.directory = Arc::clone(directories.of(record.scope));
+            self.directory = Arc::clone(directories.of(&record.name, record.scope));
             if self.directory.version().is_some() {
                 self.adopt(Arc::clone(&self.directory));
             }

@@ -328,7 +328,8 @@ impl Connection {
                     }
                 }
                 Ok(()) = directories.changed() => {
-                    let now = Arc::clone(directories.borrow_and_update().of(scope));
+                    let name = session.app.as_ref().map_or("", |app| &app.name);
+                    let now = Arc::clone(directories.borrow_and_update().of(name, scope));
                     let has_moved = keys.iter().any(|key| !now.is_here(key));
                     if has_moved && now.version().is_none() && session.give_up(number) {
                         break false;

@@ -4,6 +4,7 @@
 //! wins it by a hash of both. So a node that goes leaves its slots to all others alike, and
 //! one that comes takes some of each.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -211,7 +212,7 @@ pub enum Scope {
     /// Those of the data center.
     #[default]
     Near,
-    /// All.
+    /// All, or those at the app's home.
     Everywhere,
 }
 
@@ -220,28 +221,45 @@ pub enum Scope {
 pub struct Directories {
     pub near: Arc<Directory>,
     pub everywhere: Arc<Directory>,
+    /// Replaces `everywhere` for the apps whose home has only some of its members.
+    pub homes: BTreeMap<String, Arc<Directory>>,
 }
 
 impl Directories {
     /// Where there is one data center.
     pub fn same(directory: Directory) -> Self {
         let near = Arc::new(directory);
-        Self { everywhere: Arc::clone(&near), near }
+        Self { everywhere: Arc::clone(&near), near, homes: BTreeMap::new() }
+    }
+
+    /// Whether every app has the same members in both.
+    pub(crate) fn has_same_members(&self, other: &Self) -> bool {
+        let mut homes = self.homes.values().zip(other.homes.values());
+        self.everywhere.members == other.everywhere.members
+            && self.homes.keys().eq(other.homes.keys())
+            && homes.all(|(one, other)| one.members == other.members)
     }
 
     /// The same members, as the control state has them at an index.
     pub(crate) fn versioned(&self, index: u64) -> Self {
         let index = Arc::new(AtomicU64::new(index));
-        let version = Some(LiveVersion { index, digest: self.everywhere.number() });
-        let versioned =
-            |it: &Directory| Arc::new(Directory { version: version.clone(), ..it.clone() });
-        Self { near: versioned(&self.near), everywhere: versioned(&self.everywhere) }
+        let versioned = |it: &Directory, home: u64| {
+            let (index, digest) = (Arc::clone(&index), self.everywhere.number() ^ home);
+            Arc::new(Directory { version: Some(LiveVersion { index, digest }), ..it.clone() })
+        };
+        let mut shared = BTreeMap::new();
+        let homes = self.homes.iter().map(|(app, it)| {
+            let directory = shared.entry(it.number()).or_insert_with(|| versioned(it, it.number()));
+            (app.clone(), Arc::clone(directory))
+        });
+        let (near, everywhere) = (versioned(&self.near, 0), versioned(&self.everywhere, 0));
+        Self { near, everywhere, homes: homes.collect() }
     }
 
-    pub fn of(&self, scope: Scope) -> &Arc<Directory> {
+    pub fn of(&self, app: &str, scope: Scope) -> &Arc<Directory> {
         match scope {
             Scope::Near => &self.near,
-            Scope::Everywhere => &self.everywhere,
+            Scope::Everywhere => self.homes.get(app).unwrap_or(&self.everywhere),
         }
     }
 

@@ -302,15 +302,15 @@ impl Server {
     /// These nodes own the slots as of a control index. Keys are handed over in the background.
     /// Every node must understand format 8.
     pub fn hand_over(&self, directories: &Directories, index: u64) {
-        let before = self.directories().everywhere;
-        if before.version().is_some() && before.members() == directories.everywhere.members() {
-            return before.confirm(index);
+        let before = self.directories();
+        if before.everywhere.version().is_some() && before.has_same_members(directories) {
+            return before.everywhere.confirm(index);
         }
         let now = directories.versioned(index);
         self.shared.directories.send_replace(now.clone());
         for app in self.shared.apps.load().values() {
             let mut state = app.lock();
-            let directory = Arc::clone(now.of(state.scope));
+            let directory = Arc::clone(now.of(&app.name, state.scope));
             state.adopt(directory);
         }
         // Wakes the connections again, now that their apps have switched.
@@ -355,20 +355,20 @@ impl Server {
         for app in apps.values() {
             let mut state = app.lock();
             let scope = state.scope;
-            state.expect(before.of(scope), now.of(scope));
-            state.directory = Arc::clone(now.of(scope));
+            state.expect(before.of(&app.name, scope), now.of(&app.name, scope));
+            state.directory = Arc::clone(now.of(&app.name, scope));
         }
         self.shared.directories.send_replace(now.clone());
         // Whoever had a key until now does not hear of its changes any more.
         apps.values().for_each(|app| app.lock().all_outdated());
         for (name, app) in &*apps {
             let scope = app.lock().scope;
-            let directory = now.of(scope);
+            let directory = now.of(&app.name, scope);
             let mover = moves.then(|| Mover {
                 shared: &self.shared,
                 runtime: self.pool.first(),
                 app: name,
-                from: before.of(scope).number(),
+                from: before.of(&app.name, scope).number(),
                 directory: Arc::clone(directory),
                 links: BTreeMap::new(),
             });
@@ -397,7 +397,7 @@ impl Server {
     /// Which nodes have those of an app.
     pub fn directory_of(&self, app: &str) -> Arc<Directory> {
         let scope = self.shared.app(app).map(|app| app.lock().scope).unwrap_or_default();
-        Arc::clone(self.directories().of(scope))
+        Arc::clone(self.shared.directories.borrow().of(app, scope))
     }
 
     /// A client of another node has sent a message.

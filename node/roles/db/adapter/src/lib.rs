@@ -104,11 +104,15 @@ impl DbRole {
         )?;
         dumps::serve(&role)?;
         host.offers.client_ports.register(&role.port, url::local_address(host));
+        let state = host.control.watch_state();
         host.bindings.provide(Role::Db, move |process| {
             let Some((password, sql)) = process.password.zip(process.address) else {
                 return Vec::new();
             };
-            let (url, replica_url) = url::urls(process.app, password, sql);
+            let (mut url, replica_url) = url::urls(process.app, password, sql);
+            if state.borrow().reads_locally(process.instance) {
+                url += "?options=-c%20rung.read%3Dsession";
+            }
             vec![("DATABASE_URL", url), ("DATABASE_REPLICA_URL", replica_url)]
         });
         Ok(role)

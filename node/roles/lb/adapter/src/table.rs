@@ -77,6 +77,7 @@ pub fn routes<'a>(
         if rollout::has_standby(app, state) {
             set_standby(&mut targets, |id| instance_releases.get(&id).copied() == app.current);
         }
+        set_warm(&mut targets, |node| state.is_away(node, app.web_home()));
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
         let routing = manifest.and_then(|it| it.web.routing.clone()).unwrap_or_default();
@@ -138,6 +139,14 @@ fn set_standby(targets: &mut [Target], is_old: impl Fn(InstanceId) -> bool) {
         if let Some(index) = old.iter().position(|old| old.dc == new.dc) {
             old.remove(index).state = TargetState::Standby;
         }
+    }
+}
+
+/// While an instance at the app's home is ready, the distant ones are only kept warm.
+fn set_warm(targets: &mut [Target], is_away: impl Fn(NodeId) -> bool) {
+    if targets.iter().any(|it| it.state == TargetState::Ready && !is_away(it.node)) {
+        let running = targets.iter_mut().filter(|it| it.state != TargetState::Draining);
+        running.filter(|it| is_away(it.node)).for_each(|it| it.state = TargetState::Warm);
     }
 }
 

@@ -41,6 +41,7 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         has_queue: false,
         blocked: Default::default(),
         standby: Vec::new(),
+        warm: Vec::new(),
         rate_limiter: None,
         connections_per_ip: None,
         tenant: rung_budget::Tenant::NODE,

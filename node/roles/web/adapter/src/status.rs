@@ -29,6 +29,7 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
         release: record.current.unwrap_or(0),
         domain: manifest.and_then(|manifest| manifest.domains().next().cloned()),
         maintenance: record.maintenance,
+        home: record.home.clone(),
         blocked: record.blocked.iter().copied().collect(),
         private: state.service(name).is_some(),
         expires_ms: record.expires_ms,

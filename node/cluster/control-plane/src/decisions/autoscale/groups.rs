@@ -201,10 +201,15 @@ impl Autoscaler {
             let record = state.nodes.get(&node).filter(|_| stays_near);
             record.map(|it| it.dc.clone()).unwrap_or_default()
         };
-        let hosts = candidates(Role::Web, state, view).into_iter();
+        let is_away = |node| state.is_away(node, app.web_home());
+        let (away, hosts): (Vec<_>, Vec<_>) =
+            candidates(Role::Web, state, view).into_iter().partition(|node| is_away(node.id));
+        let warm =
+            std::collections::BTreeSet::from_iter(away.iter().map(|node| &node.dc)).len() as u32;
+        let hosts = hosts.into_iter();
         let mut serving: BTreeMap<String, u32> = hosts.map(|node| (dc(node.id), 0)).collect();
         for record in state.processes_of(&app.name, None) {
-            if !record.drain && view.is_healthy(record.node, record.id) {
+            if !record.drain && view.is_healthy(record.node, record.id) && !is_away(record.node) {
                 *serving.entry(dc(record.node)).or_default() += 1;
             }
         }
@@ -225,7 +230,7 @@ impl Autoscaler {
         }
         let at_ms = balancers.iter().map(|told| self.heard_ms(told.node)).max()?;
         let are_movable = state.may_rebalance() && app.manifest()?.strategy(None).is_rolling();
-        Some(Requests { at_ms, balancers, serving, are_movable })
+        Some(Requests { at_ms, balancers, serving, warm, are_movable })
     }
 }
 

@@ -123,6 +123,7 @@ impl Pool<'_, '_> {
         let leaves_home =
             || set.home.as_ref() == Some(&from.record.dc) && in_dc(from.dc, None) == 1;
         (from.dc == to.dc || is_spread(None) && is_spread(shard.record.witness) && !leaves_home())
+            && (self.is_away(shard, from.record.id) || !self.is_away(shard, to.record.id))
             && !shard.has_failed(to.record.id)
             && to.fits(shard)
             && shard.can_run(to.record.id, self.cluster)

@@ -61,6 +61,8 @@ pub(super) struct Shard<'a> {
     pub number: u32,
     pub record: &'a ShardRecord,
     pub set: ReplicaSet,
+    /// The home of its app, unless an operator has chosen the primary.
+    pub home: Option<&'a str>,
     pub primary: Option<(NodeId, &'a CopyStatus)>,
     pub bytes: f64,
     /// A handover would close sessions or abort transactions.
@@ -211,6 +213,7 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
             number: *number,
             record,
             set: record.placement.clone(),
+            home: state.home(store.owner()).filter(|_| record.placement.primary.is_none()),
             primary: None,
             bytes: 0.0,
             is_busy: false,
@@ -434,6 +437,10 @@ impl<'a, 'c> Pool<'a, 'c> {
 
     pub fn members(&self) -> impl Iterator<Item = usize> {
         (0..self.shares.len()).filter(|node| self.shares[*node].is_member)
+    }
+
+    pub fn is_away(&self, shard: &Shard, node: NodeId) -> bool {
+        self.cluster.state.is_away(node, shard.home)
     }
 
     pub fn may_grow(&self) -> bool {

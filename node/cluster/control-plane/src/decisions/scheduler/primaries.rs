@@ -1,4 +1,4 @@
-//! Handovers of primaries: away from cut links, back to an operator's choice, and for balance.
+//! Handovers of primaries: away from cut links, to an app's home or an operator's choice, and for balance.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -54,6 +54,12 @@ impl Pool<'_, '_> {
         }
         if self.is_chosen(shard, from) {
             return None;
+        }
+        if self.is_away(shard, leader) {
+            let is_due = !shard.is_locked && self.since_handover(shard) > 2 * TIMEOUT_MS;
+            let suitable =
+                self.successors(shard).filter(|it| is_due && self.is_suitable(shard, *it));
+            return Some((suitable.min()?, Reason::Required));
         }
         Some((*self.optional_successors(shard).first()?, Reason::Handover))
     }
@@ -152,19 +158,21 @@ impl Pool<'_, '_> {
         if is_held || !shard.is_settled || self.since_handover(shard) < DELAY_MS {
             return Vec::new();
         }
-        let is_suitable = |node: &usize| {
-            self.shares[*node].is_open
-                && self.cluster.nodes[*node].cut_links == 0
-                && self.is_chosen(shard, *node)
-        };
-        self.successors(shard).filter(is_suitable).collect()
+        self.successors(shard).filter(|node| self.is_suitable(shard, *node)).collect()
     }
 
-    /// Whether a primary on this node agrees with the operator's choice, if there is one.
+    fn is_suitable(&self, shard: &Shard, node: usize) -> bool {
+        self.shares[node].is_open
+            && self.cluster.nodes[node].cut_links == 0
+            && self.is_chosen(shard, node)
+    }
+
+    /// Whether a primary on this node agrees with the operator's choice, or else the app's home.
     fn is_chosen(&self, shard: &Shard, node: usize) -> bool {
         let record = self.cluster.nodes[node].record;
         match shard.set.primary {
             Some(primary) => primary == record.id,
+            None if shard.home.is_some() => !self.is_away(shard, record.id),
             None => shard.set.home.as_ref().is_none_or(|dc| *dc == record.dc),
         }
     }

@@ -44,7 +44,8 @@ impl Pool<'_, '_> {
         for index in shards {
             let shard = &self.shards[index];
             let is_cramped = self.is_cramped(shard);
-            let may_grow = self.is_new(shard) || is_cramped && self.may_grow();
+            let may_grow =
+                self.is_new(shard) || (is_cramped || self.lacks_home(shard)) && self.may_grow();
             if is_cramped && self.choose(shard).len() < self.wanted_count(shard) {
                 let mib = (shard.bytes / f64::from(1 << 20)).ceil();
                 self.shortages
@@ -111,6 +112,11 @@ impl Pool<'_, '_> {
         roomy.len() < self.wanted_count(shard) && others.iter().any(|it| self.shares[*it].is_open)
     }
 
+    /// Whether no replica is at the home of the shard's app.
+    fn lacks_home(&self, shard: &Shard) -> bool {
+        shard.home.is_some() && shard.set.staying().all(|node| self.is_away(shard, node))
+    }
+
     fn wanted_count(&self, shard: &Shard) -> usize {
         match (self.cluster.state.replica_count(shard.store), shard.is_postgres()) {
             (2, true) => 3,
@@ -139,6 +145,7 @@ impl Pool<'_, '_> {
         }
         let max = used.iter().copied().max().unwrap_or(0);
         used.iter().sum::<usize>() == self.wanted_count(shard)
+            && !self.lacks_home(shard)
             && used.iter().zip(&spare).all(|(used, spare)| *spare == 0 || used + 1 >= max)
             && set.pinned.iter().chain(&set.primary).all(|node| set.keeps(*node))
     }
@@ -231,11 +238,17 @@ impl Pool<'_, '_> {
         }
     }
 
-    /// The best nodes for a shard: by claim, data center, present replicas, and then load.
+    /// The best nodes for a shard: by claim, home, data center, present replicas, and then load.
     fn choose(&self, shard: &Shard) -> BTreeSet<NodeId> {
         let set = &shard.set;
         let may_grow = self.is_new(shard) || self.may_grow() && self.is_cramped(shard);
+        // The pool grows into a home only if none of its members there can take the replica.
+        let is_at_home = |node: usize| !self.is_away(shard, self.id(node));
+        let grows_home = self.lacks_home(shard)
+            && self.may_grow()
+            && !self.members().any(|node| is_at_home(node) && self.has_room(shard, node));
         let candidate = |index: usize| {
+            let may_grow = may_grow || grows_home && is_at_home(index);
             let (node, share) = (&self.cluster.nodes[index], &self.shares[index]);
             let (id, claim) = (node.record.id, self.claim(shard, index, may_grow)?);
             // A move whose target has failed is reverted.
@@ -254,7 +267,9 @@ impl Pool<'_, '_> {
         let mut chosen = Vec::new();
         while chosen.len() < self.wanted_count(shard) {
             let ranked = candidates.iter().enumerate();
-            let best = ranked.min_by_key(|(_, (claim, dc, rank, _))| (claim, used[*dc], rank));
+            let misses_home = |id| chosen.iter().chain([id]).all(|it| self.is_away(shard, *it));
+            let best = ranked
+                .min_by_key(|(_, (claim, dc, rank, id))| (claim, misses_home(id), used[*dc], rank));
             let Some((best, _)) = best else { break };
             let (_, dc, _, id) = candidates.swap_remove(best);
             if shard.is_member(id) || shard.can_run(id, self.cluster) {

@@ -28,11 +28,17 @@ pub fn best_voters(
     members.extend(shard.witness);
     let dc = |node: &NodeId| state.nodes.get(node).map(|record| &record.dc);
     let mut voters = BTreeSet::new();
+    let mut stores =
+        state.databases.values().filter(|it| it.shards.values().any(|it| it.group == shard.group));
+    let has_choice =
+        members.len() > voter_count(members.len()) && !state.scheduling.regions.is_empty();
+    let home = has_choice.then(|| state.home(stores.next()?.owner())).flatten();
     for _ in 0..voter_count(members.len()) {
         let next = members.difference(&voters).copied().min_by_key(|node| {
             let in_dc = voters.iter().filter(|voter| dc(voter) == dc(node)).count();
             let is_pinned = shard.placement.primary == Some(*node);
-            (!is_pinned, in_dc, !current.contains(node), primary != Some(*node))
+            let misses_home = voters.iter().chain([node]).all(|it| state.is_away(*it, home));
+            (!is_pinned, misses_home, in_dc, !current.contains(node), primary != Some(*node))
         });
         voters.extend(next);
     }

@@ -36,6 +36,7 @@ pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
         | Work::RoleOff { .. }
         | Work::RoleCount { .. }
         | Work::Balanced { .. }
+        | Work::AtHome { .. }
         | Work::NodeEmpty { .. } => {
             // Small replicas move a few at a time, so the time of the latest move counts too.
             let shards = state.databases.values().flat_map(|store| store.shards.values());
@@ -95,6 +96,7 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         }
         Work::DatabaseGone { database } => database_gone(database, state, view),
         Work::StoreSwitched { store } => store_switched(store, state, view),
+        Work::AtHome { app, dc } => crate::queries::regions::at_home(app, dc, state, view),
         Work::Purged => purged(state, view),
         Work::SlotsPlaced { database } => databases::slots_placed(database, state, view),
         Work::Certified { domain, after } => certified(domain, *after, state),

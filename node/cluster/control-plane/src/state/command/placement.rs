@@ -14,4 +14,6 @@ pub enum PlacementCommand {
     SetTraffic { app: String, traffic: BTreeMap<String, u32> },
     /// Records the nodes to which a public role returns after an outage.
     SetHomes { role: Role, homes: BTreeSet<NodeId> },
+    /// Records the home of an app.
+    SetAppHome { app: String, dc: Option<String> },
 }

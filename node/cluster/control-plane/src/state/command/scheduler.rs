@@ -33,6 +33,12 @@ pub enum SchedulerCommand {
     UnpinAll,
     /// Replaces the hot shards of all stores.
     SetHot(BTreeMap<String, BTreeSet<u32>>),
+    /// Replaces the pairs of data centers that were measured to be distant.
+    SetDistant(BTreeSet<crate::state::regions::DcPair>),
+    NameRegion {
+        dc: String,
+        name: Option<String>,
+    },
 }
 
 impl From<SchedulerCommand> for Command {

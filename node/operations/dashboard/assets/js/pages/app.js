@@ -25,7 +25,7 @@ export function appBadges(app) {
     if (errorRatio(app) >= FAILING_RATIO) return badge("failing", "bad");
     return [app.web, ...(app.workers ?? [])].some((it) => it.healthy < it.want) ? badge("degraded", "warn") : badge("healthy", "good");
   };
-  return [badge(`release ${app.release}`), health()];
+  return [badge(`release ${app.release}`), health(), app.home && badge(`home ${app.home}`)];
 }
 
 export function trafficStats(app) {

@@ -144,7 +144,9 @@ impl Import {
         let everywhere = Arc::clone(&self.shared.directories.borrow().everywhere);
         let mut calls = JoinSet::new();
         for peers::Peer { node, remote_dc, .. } in self.shared.all_peers() {
-            let is_member = self.directory.has_node(node);
+            let is_member = self.directory.has_node(node)
+                // It may still serve the app's previous home.
+                || self.scope == Scope::Everywhere && everywhere.has_node(node);
             if !is_member && remote_dc.is_some() && everywhere.has_node(node) {
                 // It serves the separate keys of its own data center.
                 continue;

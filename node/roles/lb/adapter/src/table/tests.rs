@@ -35,6 +35,8 @@ fn state() -> State {
     let release = ReleaseRecord::new(Digest([1; 32]), 1, manifest, 1);
     let app = AppRecord {
         history: Default::default(),
+        home: None,
+        keeps_local_defaults: false,
         password_change: None,
         expires_ms: None,
         name: "photos".to_owned(),

@@ -67,7 +67,7 @@ impl Site {
         self.group.step(Processes { starting, serving, failing: 0 }, |at_ms| {
             let (balancers, serving) =
                 (vec![report.clone()], [("east".to_owned(), serving)].into());
-            Load::Requests(Some(Requests { at_ms, balancers, serving, are_movable: true }))
+            Load::Requests(Some(Requests { at_ms, balancers, serving, warm: 0, are_movable: true }))
         });
     }
 }

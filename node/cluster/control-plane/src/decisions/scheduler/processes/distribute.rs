@@ -42,7 +42,8 @@ pub(super) fn distribute<'a>(group: &mut Group<'a>, hosts: &mut [Host<'a>], may_
     }
     group.unplaced = group.want;
     for placed in 0..group.want {
-        let best = dcs.iter().flat_map(|(dc, (in_dc, offers))| {
+        let vacant = dcs.iter().filter(|(dc, _)| group.vacancies(hosts, **dc) > 0);
+        let best = vacant.flat_map(|(dc, (in_dc, offers))| {
             let dc_cost = group.dc_cost(*dc, *in_dc);
             offers.iter().take(2).map(move |it| {
                 // Redundancy outranks capacity: the second process always avoids the first.

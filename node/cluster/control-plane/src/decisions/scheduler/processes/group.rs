@@ -1,6 +1,6 @@
 //! The web processes of an app, or its workers of one name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::NodeId;
 use rung_proto::soft::InstanceState;
@@ -47,6 +47,8 @@ pub(crate) struct Group<'a> {
     pub(super) moving: Option<(&'a InstanceRecord, &'a InstanceRecord)>,
     /// The percentage of requests by data center. Empty for an even distribution.
     traffic: Vec<u32>,
+    /// The data centers that are distant from its home. Empty while it cannot run at home.
+    pub(super) away: BTreeSet<usize>,
 }
 
 impl<'a> Group<'a> {
@@ -84,6 +86,7 @@ impl<'a> Group<'a> {
             present: BTreeMap::new(),
             moving,
             traffic,
+            away: BTreeSet::new(),
         }
     }
 
@@ -116,6 +119,12 @@ impl<'a> Group<'a> {
                 here.current += 1;
             }
         }
+        if let Some(home) = self.app.home_of(self.process) {
+            let is_away = |host: &Host| state.is_away(host.node.id, Some(home));
+            if (0..hosts.len()).any(|it| !is_away(&hosts[it]) && self.may_start_on(hosts, it)) {
+                self.away = hosts.iter().filter(|it| is_away(it)).map(|it| it.dc).collect();
+            }
+        }
         let mut present = std::mem::take(&mut self.present);
         for (index, here) in &mut present {
             let host = &hosts[*index];
@@ -123,10 +132,23 @@ impl<'a> Group<'a> {
             if affinity.allows(host.node.id, host.tiers[self.tier].may_keep) && !is_gone() {
                 let may_replace = here.outdated > 0 && !here.has_failed && self.can_run_on(host);
                 here.places = here.current.max(if may_replace { here.outdated } else { 0 });
+                here.places = here.places.min(self.vacancies(hosts, host.dc));
                 self.plan(hosts, *index, here.places);
             }
         }
         self.present = present;
+    }
+
+    /// How many more processes a data center may get. A distant one has no workers, and one warm
+    /// web process as long as another remains for the home.
+    pub(super) fn vacancies(&self, hosts: &[Host], dc: usize) -> u32 {
+        if !self.away.contains(&dc) {
+            return u32::MAX;
+        }
+        let warm =
+            || self.on.keys().map(|host| hosts[*host].dc).filter(|it| self.away.contains(it));
+        let has_spare = self.process.is_none() && warm().count() + 1 < self.want as usize;
+        u32::from(has_spare && warm().all(|it| it != dc))
     }
 
     /// Whether no instance needs to be started, stopped or removed.

@@ -1,0 +1,93 @@
+//! The plans of `ctl app home` and `ctl dc region`.
+
+use rung_proto::{Code, Failure};
+
+use super::data_centers::nodes_in;
+use super::{Planned, drain_step_ms, find_app};
+use crate::decisions::regions::{Hosts, callers_home, has_stores, volume_dc};
+use crate::queries::regions::shards_of;
+use crate::queries::view::View;
+use crate::state::State;
+use crate::state::command::{Command, PlacementCommand, SchedulerCommand};
+use crate::state::operation::{NewOperation, StepRecord, Work};
+
+pub(super) fn move_home(
+    name: &str,
+    dc: &str,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
+    let (app, nodes) = (find_app(name, state)?, nodes_in(dc, state)?);
+    if app.home.as_deref() == Some(dc) {
+        return Ok(None);
+    }
+    let refuse = |why: String, next: &str| {
+        let what = format!("{dc} cannot become the home of {name}");
+        Err(Failure::new(Code::Precondition, what).because(why).next(next))
+    };
+    if let Some(other) = volume_dc(app, state) {
+        return refuse(format!("its volume is in {other}"), "drain the volume's node to move it");
+    }
+    if let Some(other) = callers_home(name, state) {
+        return refuse(format!("its callers are at home in {other}"), "move them instead");
+    }
+    if !has_stores(app, state) {
+        return refuse(
+            "an app without stores runs in every data center".into(),
+            "see `ctl status`",
+        );
+    }
+    if !nodes.iter().any(|node| view.is_up(node.id) && !node.draining && !node.cordoned) {
+        return refuse("its nodes are down, drained or cordoned".into(), "see `ctl status`");
+    }
+    if let Some(role) = Hosts::new(state, view).missing_role(app, dc) {
+        return refuse(format!("no node there may have the {role} role"), "add a node there");
+    }
+    let mut result = format!("{name} is at home in {dc}");
+    for (store, shard) in shards_of(name, state) {
+        if let Some(node) = shard.placement.primary.filter(|it| state.is_away(*it, Some(dc))) {
+            let (store, node) = (store.kind.describe(name), state.node_name(node));
+            result += &format!("; warning: {store} stays on {node} until `ctl rebalance unpin`");
+        }
+    }
+    let (app, home) = (name.to_owned(), dc.to_owned());
+    let set = PlacementCommand::SetAppHome { app: app.clone(), dc: Some(home.clone()) };
+    let step = format!("wait for the primaries and processes to reach {dc}");
+    Ok(Some(NewOperation {
+        kind: "home".to_owned(),
+        summary: format!("move the home of {name} to {dc}"),
+        result,
+        // Not the app's subject, under which the scheduler leaves its primaries alone.
+        subjects: vec![format!("home/{name}")],
+        initial: vec![Command::Placement(set)],
+        steps: vec![StepRecord::new(step, Work::AtHome { app, dc: home }, drain_step_ms(state))],
+        compensation: Vec::new(),
+    }))
+}
+
+pub(super) fn set_region(
+    dc: &str,
+    name: Option<&String>,
+    state: &State,
+) -> Result<Planned, Failure> {
+    nodes_in(dc, state)?;
+    if name.is_some_and(|name| rung_bundle::check_name(name).is_err()) {
+        return Err(Failure::new(Code::Usage, "the name of the region is invalid")
+            .next("use lowercase letters, digits and hyphens, such as us-east"));
+    }
+    if state.scheduling.regions.names.get(dc) == name {
+        return Ok(None);
+    }
+    let region = name.map_or("the region that its round trips imply", String::as_str);
+    Ok(Some(NewOperation {
+        kind: "dc-region".to_owned(),
+        summary: format!("assign {dc} to {region}"),
+        result: format!("{dc} belongs to {region}"),
+        subjects: vec!["regions".to_owned()],
+        initial: vec![
+            SchedulerCommand::NameRegion { dc: dc.to_owned(), name: name.cloned() }.into(),
+        ],
+        steps: Vec::new(),
+        compensation: Vec::new(),
+    }))
+}

@@ -1,0 +1,174 @@
+//! Distant data centers: an app gathers at its home, and the home settles.
+
+use std::collections::BTreeSet;
+
+use rung_bundle::{CacheScope, Consistency};
+use rung_proto::api::{Change, OperationState};
+use rung_proto::{Digest, NodeId};
+
+use super::changes::verifiers;
+use super::{World, seeds};
+use crate::plans::Prepared;
+use crate::queries::regions::{findings, shards_of};
+use crate::samples::Applies;
+use crate::state::ReleaseRecord;
+use crate::state::command::Command;
+
+const APP: &str = "shop";
+const THREE: [&str; 6] = ["east", "west", "north", "east", "west", "north"];
+const TWO: [&str; 5] = ["east", "east", "east", "west", "west"];
+const FIVE: [&str; 5] = ["east", "west", "north", "south", "up"];
+const STORES: &str = "[db]\n[queue]\n[redis]\n[worker.mail]\ncommand = 'x'\ninstances = 2\n[cache]";
+
+fn release(byte: u8, sections: &str) -> ReleaseRecord {
+    let text = format!(
+        "name = '{APP}'\ndomain = 'shop.test'\n[web]\ncommand = 'x'\ninstances = 6\n{sections}"
+    );
+    ReleaseRecord::new(Digest([byte; 32]), 1, rung_bundle::parse_manifest(&text).unwrap(), 0)
+}
+
+impl World {
+    /// Puts all data centers this many microseconds apart.
+    pub(super) fn set_round_trips(&mut self, micros: u32) {
+        let state = self.state().clone();
+        for node in state.nodes.values() {
+            let others = state.data_centers().into_iter().filter(|dc| *dc != node.dc);
+            self.node(node.id).report.round_trips = others.map(|dc| (dc, micros)).collect();
+        }
+    }
+
+    fn pass_minutes(&mut self, minutes: u64) {
+        let until = self.now + minutes * 60_000;
+        while self.now < until {
+            self.tick();
+        }
+    }
+
+    fn complete(&mut self, change: &Change, release: Option<ReleaseRecord>) {
+        let mut verifiers = verifiers();
+        verifiers.insert(rung_proto::Role::Cache, "v".to_owned());
+        let id =
+            self.begin(change, Prepared { release, verifiers, ..Prepared::default() }).unwrap();
+        self.pass_minutes(3);
+        assert_eq!(self.operation(id).state, OperationState::Done, "{:?}", self.operation(id));
+    }
+
+    fn with_shop(seed: u64, dcs: &[&str], sections: &str) -> Self {
+        let mut world = World::launch(seed, dcs);
+        world.tick_ms = 1000;
+        world.pass_minutes(1);
+        world.complete(&Change::Deploy { bundle: Digest([1; 32]) }, Some(release(1, sections)));
+        world
+    }
+
+    /// Checks that the app is at its home, but for one warm instance in `warm` other data centers.
+    #[track_caller]
+    fn gathered_home(&self, warm: usize) -> String {
+        let (state, view) = (self.state(), self.view());
+        let (home, dc) = (state.home(APP).unwrap(), |node: NodeId| &state.nodes[&node].dc);
+        for (store, shard) in shards_of(APP, state) {
+            assert_eq!(dc(view.primary(shard.group).unwrap().0), home, "{}", store.name);
+        }
+        let away = Vec::from_iter(state.instances_of(APP).filter(|it| dc(it.node) != home));
+        let dcs = BTreeSet::from_iter(away.iter().map(|it| dc(it.node)));
+        assert!(away.iter().all(|it| it.process.is_none()), "{away:?}");
+        assert_eq!((away.len(), dcs.len(), self.serving(APP)), (warm, warm, 6));
+        assert_eq!(findings(state, &view), []);
+        home.to_owned()
+    }
+}
+
+#[test]
+fn an_app_moves_as_a_whole_to_every_data_center() {
+    for (seed, dcs) in (0..seeds(6)).zip([&THREE[..], &TWO, &FIVE].into_iter().cycle()) {
+        let mut world = World::with_shop(seed, dcs, STORES);
+        assert_eq!(world.state().home(APP), None);
+        world.set_round_trips(80_000);
+        world.pass_minutes(2);
+        let all = world.state().data_centers();
+        let first = world.gathered_home(all.len() - 1);
+        for dc in all.iter().filter(|dc| **dc != first) {
+            world.complete(&Change::MoveHome { app: APP.into(), dc: dc.clone() }, None);
+            assert_eq!(world.gathered_home(all.len() - 1), *dc);
+        }
+    }
+}
+
+#[test]
+fn a_lost_or_drained_home_is_replaced_and_does_not_return() {
+    for seed in 0..seeds(4) {
+        let mut world = World::with_shop(seed, &THREE, STORES);
+        world.set_round_trips(80_000);
+        world.pass_minutes(2);
+        let first = world.gathered_home(2);
+        let lost = world.state().nodes.values().filter(|node| node.dc == first);
+        let lost = Vec::from_iter(lost.map(|node| node.id));
+        lost.iter().for_each(|node| world.die(*node));
+        world.pass_minutes(1);
+        let second = world.gathered_home(1);
+        lost.iter().for_each(|node| world.return_to_life(*node));
+        world.pass_minutes(5);
+        assert_eq!(world.gathered_home(2), second);
+        world.complete(&Change::DrainDc { dc: second.clone() }, None);
+        assert_ne!(world.gathered_home(1), second);
+    }
+}
+
+#[test]
+fn a_round_trip_that_hovers_at_a_threshold_changes_the_grouping_once() {
+    let mut world = World::with_shop(0, &THREE, STORES);
+    for (threshold, is_distant) in [(6_000, true), (4_000, false)] {
+        let mut settled = None;
+        for (minute, micros) in (0..12).zip([threshold - 900, threshold + 900].into_iter().cycle())
+        {
+            world.set_round_trips(micros);
+            world.pass_minutes(1);
+            if minute >= 6 {
+                assert_eq!(*settled.get_or_insert(world.state().index), world.state().index);
+                assert_ne!(world.state().scheduling.regions.are_near("east", "west"), is_distant);
+            }
+        }
+    }
+}
+
+#[test]
+fn an_app_without_stores_or_that_serves_nearest_stays_distributed() {
+    for sections in ["", "serve = 'nearest'\n[db]"] {
+        let mut world = World::with_shop(0, &THREE, sections);
+        world.set_round_trips(80_000);
+        world.pass_minutes(2);
+        assert_eq!(world.hosts(APP), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(world.state().home(APP).is_none(), sections.is_empty());
+    }
+}
+
+#[test]
+fn an_upgraded_app_keeps_its_defaults_until_its_manifest_chooses() {
+    for (second_dc, level) in [("east", Consistency::PreferCurrent), ("west", Consistency::Session)]
+    {
+        let mut machine = World::launch_in(18, 0, &["east", second_dc]).machine;
+        let deploy = |machine: &mut crate::apply::Machine, number, sections| {
+            let ReleaseRecord { digest, size, manifest, .. } = release(number as u8, sections);
+            let manifest = Box::new(manifest);
+            machine.done(Command::PutRelease {
+                app: APP.into(),
+                release: number,
+                digest,
+                size,
+                manifest,
+            });
+            machine.done(Command::SetCurrent { app: APP.into(), release: number });
+            let app = &machine.state.apps[APP];
+            (app.consistency(), app.manifest().unwrap().cache.unwrap().scope)
+        };
+        deploy(&mut machine, 1, "[db]\n[cache]");
+        for node in [NodeId(1), NodeId(2)] {
+            let (app, process) = (APP.into(), None);
+            machine.done(Command::PlaceInstance { app, release: 1, env_version: 0, node, process });
+        }
+        machine.done(Command::SetFormat { format: 19 });
+        assert_eq!(deploy(&mut machine, 2, "[db]\n[cache]"), (level, CacheScope::DataCenter));
+        let chosen = deploy(&mut machine, 3, "serve = 'home'\n[db]\n[cache]\nscope = 'cluster'");
+        assert_eq!(chosen, (Consistency::PreferCurrent, CacheScope::Cluster));
+    }
+}

@@ -1,0 +1,78 @@
+//! Which data centers are distant from each other, and what follows for an app's home.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rung_bundle::Serve;
+use rung_proto::{InstanceId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{AppRecord, State};
+
+/// Two data centers, in alphabetical order.
+pub type DcPair = (String, String);
+
+/// Data centers count as near until a measurement or an operator separates them.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Regions {
+    pub distant: BTreeSet<DcPair>,
+    /// Set by `ctl dc region`. Between two named data centers, measurements are ignored.
+    pub names: BTreeMap<String, String>,
+}
+
+impl Regions {
+    pub const FORMAT: u32 = 19;
+
+    pub fn is_empty(&self) -> bool {
+        self.distant.is_empty() && self.names.is_empty()
+    }
+
+    pub fn pair(one: &str, other: &str) -> DcPair {
+        (one.min(other).to_owned(), one.max(other).to_owned())
+    }
+
+    pub fn are_near(&self, one: &str, other: &str) -> bool {
+        match self.names.get(one).zip(self.names.get(other)) {
+            Some((one, other)) => one == other,
+            None if self.distant.is_empty() || one == other => true,
+            None => !self.distant.contains(&Self::pair(one, other)),
+        }
+    }
+}
+
+impl AppRecord {
+    /// The home to which load balancers send its requests.
+    pub fn web_home(&self) -> Option<&str> {
+        let default = if self.keeps_local_defaults { Serve::Nearest } else { Serve::Home };
+        let serve = self.manifest()?.web.serve.unwrap_or(default);
+        self.home.as_deref().filter(|_| serve == Serve::Home)
+    }
+
+    /// The home of its web processes, or of a worker.
+    pub fn home_of(&self, process: Option<&str>) -> Option<&str> {
+        if process.is_some() { self.home.as_deref() } else { self.web_home() }
+    }
+}
+
+impl State {
+    pub fn home(&self, app: &str) -> Option<&str> {
+        self.apps.get(app)?.home.as_deref()
+    }
+
+    /// Whether an instance reads its node's embedded replica at `session`, without a round trip.
+    pub fn reads_locally(&self, instance: InstanceId) -> bool {
+        let web = self.instances.get(&instance).filter(|it| it.process.is_none());
+        let release = web.and_then(|it| self.apps.get(&it.app)?.releases.get(&it.release));
+        release.map(|it| &it.manifest).is_some_and(|manifest| {
+            manifest.web.serve == Some(Serve::Nearest)
+                && manifest.db.is_some_and(|db| db.consistency.is_none())
+                && self.database(&manifest.name).is_some_and(|it| it.kind.is_database())
+        })
+    }
+
+    /// Whether a node is distant from a home. Without a home, none is.
+    pub fn is_away(&self, node: NodeId, home: Option<&str>) -> bool {
+        let is_near = |home, dc| self.scheduling.regions.are_near(home, dc);
+        home.is_some_and(|home| self.nodes.get(&node).is_some_and(|it| !is_near(home, &it.dc)))
+    }
+}
