@@ -21,10 +21,12 @@ from harness import Cluster, cluster, wait_for
 
 APPS = {
     "embedded": "[db]\n[queue]",
-    "postgres": '[db]\nengine = "postgres"\n[queue]',
+    "postgresql": '[db]\nengine = "postgres"\n[queue]',
     "nearest": 'serve = "nearest"\n[db]\n[queue]',
 }
 SAMPLES = 9
+# The app of each acknowledged write.
+acknowledged: list[str] = []
 
 
 def deploy(rung: Cluster, app: str) -> None:
@@ -45,6 +47,8 @@ def request_ms(address: str, app: str, path: str) -> float:
     response = server.getresponse()
     response.read()
     server.close()
+    if path == "write" and response.status == 200:
+        acknowledged.append(app)
     return (time.monotonic() - began) * 1000 if response.status == 200 else float("inf")
 
 
@@ -99,7 +103,7 @@ def main() -> None:
         wait_for("the homes", lambda: homes(rung))
         report(rung, balancers)
         last = options.dcs[-1]
-        for app in ["embedded", "postgres"]:
+        for app in ["embedded", "postgresql"]:
             for dc in (dc for dc in [options.dcs[0], last] if dc != homes(rung).get(app)):
                 under_load(rung, balancers, app, "app", "home", app, dc)
             under_load(rung, balancers, app, "promote", "n1", "--database", app)
@@ -114,6 +118,10 @@ def main() -> None:
             print(f"{time.monotonic() - began:.0f} s after the loss of {last}:")
             del balancers[last]
             report(rung, balancers)
+        for app in APPS:
+            with psycopg.connect(rung.ctl("db", "url", app).strip()) as db:
+                [(stored,)] = db.execute("SELECT n FROM counter")
+            print(f"{app}: {acknowledged.count(app)} writes acknowledged, {stored} stored")
 
 
 if __name__ == "__main__":

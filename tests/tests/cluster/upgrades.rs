@@ -282,7 +282,7 @@ fn upgrade_with_every_store(rounds: usize) {
     let folder = cluster.new_folder();
     fs::create_dir(&folder).unwrap();
     let manifest = format!(
-        "name = '{DATABASE}'\ndomain = 'orders.test'\n[web]\ninstances = 1\n\
+        "name = '{DATABASE}'\ndomain = 'orders.test'\n[web]\ninstances = 3\n\
          command = 'exec python3 -m http.server -b $HOST $PORT'\n[db]\n[queue]"
     );
     fs::write(folder.join("rung.toml"), manifest).unwrap();

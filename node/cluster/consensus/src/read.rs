@@ -103,6 +103,8 @@ impl Group {
     ) -> futures_util::future::BoxFuture<'_, Result<u64, ReadError>> {
         Box::pin(async move {
             let until = Instant::now() + deadline;
+            // Nothing else may be awaited, and a loop of reads must not starve other tasks.
+            tokio::task::coop::consume_budget().await;
             let index = self.read_index(proof, until).await?;
             if self.has_applied(index) {
                 return Ok(index);

@@ -19,7 +19,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub fn spec(replicas: &Replicas, member: &Member) -> ChildSpec {
     let (replicas, member) = (replicas.clone(), member.clone());
     let create = move |cx: &Context<LeaseMessage>| {
-        cx.every(RENEW_INTERVAL, || LeaseMessage::Renew);
         cx.watch(member.server.report(), || LeaseMessage::Renew);
         // A primary that has just been appointed needs the lease at once.
         cx.watch(member.ledger.clone(), || LeaseMessage::Poll);
@@ -27,6 +26,7 @@ pub fn spec(replicas: &Replicas, member: &Member) -> ChildSpec {
         LeaseActor {
             replicas: replicas.clone(),
             peers: Peers { host: replicas.host.clone(), member: member.clone() },
+            next_renewal: cx.timer(|| LeaseMessage::Renew),
             next_poll: cx.timer(|| LeaseMessage::Poll),
             polled_term: None,
             held: false,
@@ -45,6 +45,8 @@ enum LeaseMessage {
 struct LeaseActor {
     replicas: Replicas,
     peers: Peers,
+    /// Both timers rest on a replica, until the ledger appoints it.
+    next_renewal: Timer,
     next_poll: Timer,
     /// The term of the poll in progress.
     polled_term: Option<u64>,
@@ -90,13 +92,16 @@ impl LeaseActor {
         if std::mem::replace(&mut self.held, holds) != holds || held_until_now != holds {
             self.replicas.mark_changed();
         }
+        if holds || member.term().is_some_and(|term| term.node == self.peers.host.id) {
+            self.next_renewal.set_at(rung_sched::tick_within(RENEW_INTERVAL));
+        }
     }
 
     /// Messages from the group's leader may be old. Responses are newer than their request.
     fn poll(&mut self, cx: &Context<LeaseMessage>) {
-        self.next_poll.set(POLL_INTERVAL);
         let Peers { host, member } = &self.peers;
         let Some(term) = member.term().filter(|term| term.node == host.id) else { return };
+        self.next_poll.set_at(rung_sched::tick_within(POLL_INTERVAL));
         if member.group.status().borrow().is_leader() || self.polled_term == Some(term.number) {
             return;
         }

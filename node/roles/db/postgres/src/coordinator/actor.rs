@@ -96,7 +96,7 @@ impl Actor for Coordinator {
             delay = self.check_primary() => delay,
             () = deposed => LOOK,
         };
-        self.poll.set(delay);
+        self.poll.set_at(rung_sched::tick_after(delay));
         Ok(())
     }
 }
