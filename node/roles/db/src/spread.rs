@@ -301,6 +301,13 @@ impl Hands {
         slots.iter().find(|(_, slots)| slots.contains(slot)).map(|(shard, _)| *shard)
     }
 
+    /// The shard to which a slot is moving, and may have moved without a report so far.
+    fn destination(&self, slot: u16) -> Option<u16> {
+        let (owner, directory) = (self.owner(slot), self.directory.borrow());
+        let mut assigned = directory.databases.get(&self.database)?.assigned.iter();
+        assigned.find(|it| Some(*it.0) != owner && it.1.contains(slot)).map(|it| *it.0)
+    }
+
     async fn spread(
         &mut self,
         operation: Operation,

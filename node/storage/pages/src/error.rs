@@ -80,6 +80,12 @@ pub enum PagesError {
         /// What was seen.
         what: String,
     },
+    /// A compaction found a structure that it does not know. Nothing was changed.
+    #[error("page {page} has an unexpected structure; run VACUUM FULL to rewrite the database")]
+    Malformed {
+        /// The page's number.
+        page: u32,
+    },
     /// The stream is not a snapshot, or was cut. The database is as before.
     #[error("the snapshot cannot be restored: {0}")]
     Snapshot(String),

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode};
@@ -37,6 +37,8 @@ pub struct Options {
     pub reader_patience: Duration,
     /// Whether pages are verified. It can be set at any time, and must not be cleared.
     pub checksums: Arc<AtomicBool>,
+    /// While this is set, checkpoints come at a quarter of their size, so each pause is shorter.
+    pub short_checkpoints: Arc<AtomicBool>,
     /// Where the files are.
     pub disk: Disk,
     /// Steps to leave out, to see that tests notice.
@@ -52,6 +54,7 @@ impl Default for Options {
             max_transaction_pages: 1 << 20,
             reader_patience: Duration::from_millis(50),
             checksums: Arc::default(),
+            short_checkpoints: Arc::default(),
             disk: Disk::system(),
             #[cfg(feature = "simulation")]
             faults: Faults::default(),
@@ -233,6 +236,8 @@ impl PageStore {
         let in_flight_bytes = frames as u64 * crate::page::PAGE_BYTES as u64;
         let wal_bytes = u64::from(self.index.frames) * crate::wal_file::FRAME_BYTES;
         let most = self.options.checkpoint_bytes;
+        let is_short = self.options.short_checkpoints.load(Ordering::Relaxed);
+        let due_at = if is_short { most / 4 } else { most };
         // Only a checkpoint returns the space of truncated pages to the file system.
         let has_shrunk = self.index.peak_size.saturating_sub(self.index.size) >= MIN_FREED_PAGES;
         Load {
@@ -242,7 +247,7 @@ impl PageStore {
             stop_writing: in_flight_bytes >= self.options.in_flight_bytes
                 || wal_bytes >= most.saturating_mul(4)
                 || self.broken.is_some(),
-            checkpoint_due: wal_bytes >= most || has_shrunk,
+            checkpoint_due: wal_bytes >= due_at || has_shrunk,
         }
     }
 

@@ -8,7 +8,7 @@ use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_proto::soft::{CopyKind, CopyState};
 use rung_shard::{Copy, Database, Directory, ShardPlace};
-use rung_sql::sharding::{SLOTS, SlotSet};
+use rung_sql::sharding::SlotSet;
 use tokio::sync::watch;
 
 use crate::replicas::{LocalReplica, Storage};
@@ -53,8 +53,13 @@ impl Storage {
         let mut databases = HashMap::new();
         for record in state.active_stores(kind) {
             let mut database = Database::default();
+            let is_rebalancing = record.shards.len() > 1
+                && shards_told(&record.name, view).any(|it| it.misplaced > 0 || it.is_compacting);
             for (number, shard) in record.shards.iter().filter(|(_, shard)| shard.founded) {
                 let place = self.place(shard, state, view);
+                if let Some(local) = &place.local {
+                    local.set_short_checkpoints(is_rebalancing);
+                }
                 let number = u16::try_from(*number).unwrap_or(u16::MAX);
                 if number == 0 {
                     database.shards.insert(0, place);
@@ -66,7 +71,11 @@ impl Storage {
             if record.shards.len() > 1 {
                 let known = self.directories.of(kind).borrow();
                 let previous = known.databases.get(&record.name).map(|it| &it.slots);
-                database.slots = slots(record, view, previous.unwrap_or(&Slots::new()));
+                database.assigned = assigned_slots(record);
+                let reported = reported_slots(record, view);
+                let none = Slots::new();
+                database.slots =
+                    most_likely(&reported, previous.unwrap_or(&none), &database.assigned);
             }
             databases.insert(record.name.clone(), database);
         }
@@ -100,27 +109,29 @@ impl Storage {
 type Slots = BTreeMap<u16, SlotSet>;
 
 /// The slots of each shard. A shard rejects a statement that was routed wrongly.
-fn slots(record: &DatabaseRecord, view: &View, previous: &Slots) -> Slots {
+fn reported_slots(record: &DatabaseRecord, view: &View) -> Slots {
     let report = |number: u16| {
         let mut reports =
             shards_told(&record.name, view).filter(|it| it.shard == u32::from(number));
         let report = reports.find(|it| it.problem.is_none() || !it.slots.is_empty())?;
         Some((number, report.slots.parse().unwrap_or_default()))
     };
-    let numbers = || record.shards.keys().filter_map(|number| u16::try_from(*number).ok());
-    let reported: Slots = numbers().filter_map(report).collect();
-    let count: usize = reported.values().map(SlotSet::len).sum();
-    if reported.len() == record.shards.len() && count == usize::from(SLOTS) {
-        return reported;
-    }
+    numbers(record).filter_map(report).collect()
+}
+
+fn numbers(record: &DatabaseRecord) -> impl Iterator<Item = u16> {
+    record.shards.keys().filter_map(|number| u16::try_from(*number).ok())
+}
+
+fn assigned_slots(record: &DatabaseRecord) -> Slots {
     let ranges = record.slots_by_shard();
-    let assigned = numbers().map(|number| {
+    let assigned = numbers(record).map(|number| {
         let mut slots = SlotSet::default();
         let ranges = ranges.get(&u32::from(number)).into_iter().flatten();
         ranges.for_each(|(first, last)| slots.insert(*first, *last));
         (number, slots)
     });
-    most_likely(&reported, previous, &assigned.collect())
+    assigned.collect()
 }
 
 /// Gives each slot to one shard, although reports are late or missing.

@@ -14,6 +14,8 @@ pub struct ShardConfig {
     pub dir: PathBuf,
     /// See [`rung_pages::Options::checksums`].
     pub checksums: std::sync::Arc<std::sync::atomic::AtomicBool>,
+    /// See [`rung_pages::Options::short_checkpoints`].
+    pub short_checkpoints: std::sync::Arc<std::sync::atomic::AtomicBool>,
     /// Its Raft group. All copies should use the same timeouts.
     pub group: GroupConfig,
     /// This node.
@@ -40,6 +42,7 @@ impl ShardConfig {
         Self {
             dir,
             checksums: Default::default(),
+            short_checkpoints: Default::default(),
             group,
             node,
             generation: Generation(1),

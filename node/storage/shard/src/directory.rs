@@ -24,6 +24,8 @@ pub struct Database {
     /// Which slots each shard has, as far as is known, if the rows are spread. The places of
     /// shards other than 0 are found by names of their own.
     pub slots: BTreeMap<u16, SlotSet>,
+    /// Where the slots belong. During a move, they arrive there before `slots` shows it.
+    pub assigned: BTreeMap<u16, SlotSet>,
 }
 
 /// Where a shard is.

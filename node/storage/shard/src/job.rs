@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use rung_pages::Compaction;
 use rung_sql::Executor;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
@@ -57,6 +58,8 @@ pub(crate) enum JobKind {
     Begin(Reply<Handle>),
     /// Executed outside of any transaction.
     Alone(Once, Reply<(Boxed, Token)>),
+    /// A step of a compaction, which writes about this many pages.
+    Compact(Compaction, usize, Reply<Option<Compaction>>),
 }
 
 /// What became of a write.
@@ -87,6 +90,7 @@ impl Job {
         match self.kind {
             JobKind::Write(_, reply) => drop(reply.send(Err(error))),
             JobKind::Alone(_, reply) => drop(reply.send(Err(error))),
+            JobKind::Compact(.., reply) => drop(reply.send(Err(error))),
             JobKind::Begin(reply) => drop(reply.send(Err(error))),
         }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rung_consensus::{Consensus, Group, OpenError, Position};
-use rung_pages::{MAX_PART_BYTES, Options, PageStore};
+use rung_pages::{Compaction, MAX_PART_BYTES, Options, PAGE_BYTES, PageStore};
 use rung_proto::NodeId;
 use rung_sql::Executor;
 use tokio::sync::{oneshot, watch};
@@ -455,6 +455,27 @@ impl Shard {
         Ok((unboxed(result), token))
     }
 
+    /// Makes checkpoints shorter and more frequent, for as long as background work causes many.
+    pub fn set_short_checkpoints(&self, is_enabled: bool) {
+        self.0.core.config.short_checkpoints.store(is_enabled, Ordering::Relaxed);
+    }
+
+    /// Commits a step of a compaction, which writes about `bytes`. Returns `None` after the last.
+    ///
+    /// # Errors
+    /// As [`Shard::write`]. The step can be repeated after any of them.
+    pub async fn compact(
+        &self,
+        progress: Compaction,
+        bytes: usize,
+        deadline: Duration,
+    ) -> Result<Option<Compaction>, ShardError> {
+        self.check_room()?;
+        let (reply, answer) = oneshot::channel();
+        let kind = JobKind::Compact(progress, bytes / PAGE_BYTES, reply);
+        self.submit(Instant::now() + deadline, &Cancel::new(), kind, answer).await
+    }
+
     /// As [`Shard::alone`], for work that replaces all contents, such as a restore.
     ///
     /// # Errors
@@ -560,6 +581,7 @@ fn open_core(config: ShardConfig) -> Result<Arc<Core>, OpenError> {
     let options = Options {
         checkpoint_bytes: config.limits.checkpoint_bytes,
         checksums: Arc::clone(&config.checksums),
+        short_checkpoints: Arc::clone(&config.short_checkpoints),
         #[cfg(feature = "simulation")]
         disk: config.disk.clone(),
         #[cfg(feature = "simulation")]

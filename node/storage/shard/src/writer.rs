@@ -171,6 +171,7 @@ impl Writer {
             match job.kind {
                 JobKind::Write(..) => self.batch(job, epoch),
                 JobKind::Begin(reply) => return self.open(reply, epoch),
+                JobKind::Compact(from, pages, reply) => self.compact(from, pages, reply, epoch),
                 JobKind::Alone(work, reply) => {
                     self.alone(work, reply, job.until, job.cancel, epoch);
                 }

@@ -7,11 +7,9 @@ use rung_proto::{Code, Failure};
 
 use super::databases::{database_subject, find_database, find_shard};
 use super::{Planned, STEP_MS};
-use crate::queries::growth::shard_sizes;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::operation::{NewOperation, StepRecord, Work};
-use crate::state::rules::MAX_COMPACTED_BYTES;
 use crate::state::{DatabaseRecord, MAX_SHARDS, SLOTS, State, StoreKind, ranges};
 
 pub(super) fn change(
@@ -45,7 +43,7 @@ pub(super) fn change(
             };
             let from = shard.map_or_else(|| "all shards".to_owned(), |it| format!("shard {it}"));
             let summary = format!("split {name}: move rows from {from} to shard {new}");
-            Ok(Some(with_new(database, &[new], &[&wanted], summary)))
+            Ok(Some(with_new(database, &[new], &wanted, summary)))
         }
         ShardChange::Isolate { slot } => {
             let new = next(database)?;
@@ -55,7 +53,7 @@ pub(super) fn change(
             })?;
             *place = new;
             let summary = format!("move slot {slot} of {name} to the dedicated shard {new}");
-            Ok(Some(with_new(database, &[new], &[&wanted], summary)))
+            Ok(Some(with_new(database, &[new], &wanted, summary)))
         }
         ShardChange::Merge { shard } => merge(database, *shard, owners),
         ShardChange::Enable
@@ -95,20 +93,7 @@ pub(crate) fn split_into(
     let shared = Vec::from_iter(wanted.iter_mut().filter(|owner| shards.contains(owner)));
     let even = evened(shared.iter().map(|owner| **owner).collect(), &shards);
     shared.into_iter().zip(even).for_each(|(owner, shard)| *owner = shard);
-
-    // Only a small file is compacted. A large shard that gives away most of its rows therefore
-    // lends the rest to the new shards, and takes it back into its compacted file.
-    let mut interim = wanted.clone();
-    for (shard, bytes) in shard_sizes(database, view) {
-        let kept = slots(&wanted, shard);
-        if bytes > MAX_COMPACTED_BYTES && kept * 5 <= slots(&before, shard) * 2 {
-            let lent = interim.iter_mut().filter(|owner| **owner == shard).enumerate().skip(1);
-            lent.for_each(|(index, owner)| *owner = new[index * new.len() / kept]);
-        }
-    }
-    let mut assignments = vec![&interim[..], &wanted[..]];
-    assignments.dedup();
-    Ok(Some(with_new(database, &new, &assignments, format!("split {name} into {count} shards"))))
+    Ok(Some(with_new(database, &new, &wanted, format!("split {name} into {count} shards"))))
 }
 
 fn merge(database: &DatabaseRecord, shard: u32, owners: Vec<u32>) -> Result<Planned, Failure> {
@@ -204,11 +189,11 @@ fn moved(name: &str) -> StepRecord {
     StepRecord::new("wait until all rows are on their assigned shards", work, STEP_MS)
 }
 
-/// Adds shards, and moves the rows to each assignment of slots in turn.
+/// Adds shards, and moves the rows to the new owners of their slots.
 fn with_new(
     database: &DatabaseRecord,
     new: &[u32],
-    assignments: &[&[u32]],
+    owners: &[u32],
     summary: String,
 ) -> NewOperation {
     let name = &database.name;
@@ -219,17 +204,15 @@ fn with_new(
         [shard] => format!("shard {shard}"),
         _ => "each new shard".to_owned(),
     };
-    let mut steps = vec![
+    let steps = vec![
         StepRecord::new(format!("wait for {added}"), serves, STEP_MS),
         StepRecord {
             name: format!("wait until {added} has the schema and reference tables"),
             ..moved(name)
         },
+        apply(&format!("assign slots to {added}"), set_slots(name, owners)),
+        moved(name),
     ];
-    for owners in assignments {
-        let assign = apply(&format!("assign slots to {added}"), set_slots(name, owners));
-        steps.extend([assign, moved(name)]);
-    }
     let restore = set_slots(name, &database.slot_owners());
     let mut compensation =
         vec![apply("restore the previous slot assignment", restore), moved(name)];

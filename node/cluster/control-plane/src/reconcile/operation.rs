@@ -45,7 +45,7 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         from: step.state,
         to,
         note,
-        reached: reached(&step.work, state, view),
+        reached: reached(step, state, view),
         commands: Vec::new(),
         failure: None,
     };
@@ -137,7 +137,7 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         Progress::Waiting(note) => {
             let since = step.started_ms.max(step.reached_ms);
             let waited = view.now_ms.saturating_sub(since);
-            let got_further = reached(&step.work, state, view) > step.reached;
+            let got_further = reached(step, state, view) > step.reached;
             if !got_further && waited > step.budget_ms && !is_moving(&step.work, state, view) {
                 let failure = match step.work {
                     Work::Upgrade(_) => upgrade::explain_timeout(step, &note, state),

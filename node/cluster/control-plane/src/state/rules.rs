@@ -11,9 +11,6 @@ pub const ROOMY: f64 = 0.15;
 /// A node sheds replicas when less than this part of its disk is free.
 pub const FULL: f64 = 0.10;
 
-/// The largest shard whose file is rewritten after a split. Its writes wait meanwhile.
-pub const MAX_COMPACTED_BYTES: u64 = 256 << 20;
-
 /// The space that a new replica or volume must leave free on a disk.
 pub fn reserved_bytes(disk_total: u64) -> u64 {
     (disk_total / 20).min(512 << 20)

@@ -225,12 +225,10 @@ impl DatabaseRecord {
 /// The slots of each owner.
 pub fn ranges(owners: &[u32]) -> BTreeMap<u32, SlotRanges> {
     let mut slots: BTreeMap<u32, SlotRanges> = BTreeMap::new();
-    for (slot, owner) in owners.iter().enumerate() {
-        let (ranges, slot) = (slots.entry(*owner).or_default(), slot as u16);
-        match ranges.last_mut() {
-            Some((_, last)) if *last + 1 == slot => *last = slot,
-            _ => ranges.push((slot, slot)),
-        }
+    let mut first = 0;
+    for run in owners.chunk_by(u32::eq) {
+        slots.entry(run[0]).or_default().push((first as u16, (first + run.len() - 1) as u16));
+        first += run.len();
     }
     slots
 }

@@ -3,33 +3,31 @@
 //! A step can wait long for another shard. Separate actors keep that from delaying the reports by
 //! which all nodes find the rows of the other shards.
 
+mod compactor;
+mod pace;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use rung_control_plane::View;
 use rung_control_plane::databases::staging::has_previous_replicas;
-use rung_control_plane::rules::{MAX_COMPACTED_BYTES, reserved_bytes};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::{Kept, Server, ShardKeeper};
 use rung_host::soft_state::Urgency;
-use rung_proto::GroupId;
 use rung_proto::soft::ShardStatus;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use rung_sql::sharding::SlotSet;
 use rung_sql::{SqlError, SqlState};
 use tokio::sync::watch;
 
+use self::compactor::Compactor;
+use self::pace::Pace;
 use crate::DbRole;
 use crate::shards::reported_bytes;
 
 /// The interval between polls for new primaries, and between the steps of a balanced shard.
 const POLL: Duration = Duration::from_millis(500);
-
-/// A step that takes longer than this has met busy shards or machines. It is followed by a pause
-/// as long as the excess, up to [`MAX_PAUSE`], in which the app's writes catch up.
-const QUICK_STEP: Duration = Duration::from_millis(200);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// A balanced shard whose database has not changed for this long gets one step per such period.
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
@@ -107,6 +105,9 @@ impl Supervisor {
                 id: id.clone(),
                 keeper: None,
                 balanced: None,
+                reported_at: Instant::now() - POLL,
+                pace: Pace::default(),
+                compactor: Compactor::default(),
                 next_step: cx.timer(|| Step),
             }
         })
@@ -122,6 +123,9 @@ struct Rebalancer {
     /// With the server that it uses, which the actor `sql` replaces when it restarts.
     keeper: Option<(Weak<Server>, ShardKeeper)>,
     balanced: Option<BalancedStep>,
+    reported_at: Instant,
+    pace: Pace,
+    compactor: Compactor,
     next_step: Timer,
 }
 
@@ -168,7 +172,7 @@ impl Rebalancer {
         }
     }
 
-    /// Returns the pause before the next step, if more slots are ready to move.
+    /// Returns the pause before the next step, if a move or a compaction continues.
     async fn step(&mut self) -> Option<Duration> {
         let (state, view) = (self.role.host.control.state(), Arc::clone(&self.view.borrow()));
         let (database, (_, keeper)) = (state.databases.get(&self.id.0)?, self.keeper.as_mut()?);
@@ -184,28 +188,42 @@ impl Rebalancer {
             return None;
         }
 
+        self.balanced = None;
+        keeper.set_parcel_bytes(self.pace.bytes());
         let kept = keeper.step(&wanted(database)).await;
+        let mut pause = None;
+        if let given @ 1.. = keeper.take_given() {
+            self.compactor.record_given(given);
+            pause = Some(self.pace.record(at.elapsed())).filter(|_| kept.is_ok());
+        }
+        // A report wakes the reconcile loops of every node. Statements find moved rows without it.
+        if kept.as_ref().is_ok_and(|it| it.misplaced > 0) && self.reported_at.elapsed() < POLL {
+            return pause;
+        }
+        self.reported_at = Instant::now();
         let bytes = self.role.storage.data_bytes(group).await;
         let bytes = bytes.unwrap_or_else(|| reported_bytes(group, &view));
         let mut status =
             ShardStatus { slots: keeper.slots().to_string(), bytes, ..status(&self.id, kept) };
-        let is_moving = status.misplaced > 0;
-        let is_balanced = !is_moving && status.problem.is_none();
-        self.balanced = is_balanced.then_some(BalancedStep { at, inputs, unchanged_since });
-        if is_balanced && keeper.is_compaction_due() && may_compact(group, bytes, &view) {
-            report(
-                &self.role,
-                &self.id,
-                Some(ShardStatus { is_compacting: true, ..status.clone() }),
-            );
-            if let Err(error) = keeper.compact().await {
-                let (database, shard) = &self.id;
-                tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
+        if status.misplaced == 0 && status.problem.is_none() {
+            self.pace = Pace::default();
+            status.is_compacting = self.compactor.is_due(keeper.slots().len());
+            if !status.is_compacting {
+                self.balanced = Some(BalancedStep { at, inputs, unchanged_since });
             }
-            status.bytes = self.role.storage.data_bytes(group).await.unwrap_or(bytes);
         }
+        let is_compacting = status.is_compacting;
         report(&self.role, &self.id, Some(status));
-        is_moving.then(|| at.elapsed().saturating_sub(QUICK_STEP).min(MAX_PAUSE))
+        if !is_compacting {
+            return pause;
+        }
+        let replica = self.role.storage.replica(group)?.shard?;
+        if let Err(error) = self.compactor.run(&replica, Instant::now() + POLL).await {
+            let (database, shard) = &self.id;
+            tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
+            return None;
+        }
+        Some(Duration::ZERO)
     }
 }
 
@@ -223,13 +241,6 @@ fn report(role: &DbRole, (database, shard): &ShardId, status: Option<ShardStatus
         mine.shards.extend(status);
         mine.shards.sort_by(|a, b| (&a.database, a.shard).cmp(&(&b.database, b.shard)));
     });
-}
-
-/// A compaction writes the data to a temporary file, the log, its spool and SQLite's WAL.
-fn may_compact(group: GroupId, bytes: u64, view: &View) -> bool {
-    let mut hosts = view.replicas(group).map(|(node, _)| view.soft[&node].host);
-    bytes <= MAX_COMPACTED_BYTES
-        && hosts.all(|host| host.disk_available >= 4 * bytes + reserved_bytes(host.disk_total))
 }
 
 /// The slots that each shard should have.

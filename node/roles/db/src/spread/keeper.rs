@@ -1,7 +1,6 @@
 //! The care for a shard, on the node that has its primary: its schema and its reference
 //! tables follow shard 0, and rows of slots that belong elsewhere go there.
 
-mod compaction;
 mod restore;
 
 use std::collections::BTreeMap;
@@ -17,7 +16,6 @@ use rung_sql::sharding::coordination::{RangeWanted, Request};
 use rung_sql::sharding::{PARCEL_HEAD, ShareReport, SlotSet, Spread, spread_of};
 use rung_sql::{Context, SqlError, SqlState};
 
-use self::compaction::CompactionSchedule;
 use super::asking::{
     ask, held, log_entries, request, request_call, response, schema, statement_call, value, within,
 };
@@ -28,17 +26,13 @@ use crate::server::{Server, Shared};
 use crate::session::micros_since_2000;
 use crate::users::Mark;
 
-/// Bytes that move at once: writers of their rows wait for that long.
-const PARCEL: std::ops::Range<usize> = 256 << 10..1 << 20;
+const DEFAULT_PARCEL_BYTES: usize = 256 << 10;
 const MOST_SLOTS: u16 = 2048;
 const LIMIT: Option<Duration> = Some(Duration::from_secs(60));
 /// How often reference tables are compared before format 8, and ranges are reserved during a move.
 const COMPARE: Duration = Duration::from_secs(1);
 /// How long writers of unique values may have to wait behind a reservation.
 const RESERVE_WAIT: Duration = Duration::from_millis(200);
-
-/// How long writers may have to wait for a compaction, before it is rolled back.
-const COMPACTION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Where a shard is after a step.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -61,7 +55,8 @@ pub struct ShardKeeper {
     reserved: Option<Instant>,
     /// Whether the shard was found free of the damage that older versions could do.
     is_audited: bool,
-    compaction: CompactionSchedule,
+    parcel_bytes: usize,
+    given: usize,
     slots: SlotSet,
 }
 
@@ -81,7 +76,8 @@ impl ShardKeeper {
             compared: None,
             reserved: None,
             is_audited: false,
-            compaction: CompactionSchedule::default(),
+            parcel_bytes: DEFAULT_PARCEL_BYTES,
+            given: 0,
             slots: SlotSet::default(),
         }
     }
@@ -91,22 +87,14 @@ impl ShardKeeper {
         &self.slots
     }
 
-    /// Whether the shard has given away enough slots to compact it, and no retry must wait.
-    pub fn is_compaction_due(&self) -> bool {
-        self.compaction.is_due(self.slots.len(), Instant::now())
+    /// Sets about how many bytes move at once. Statements on these rows wait meanwhile.
+    pub fn set_parcel_bytes(&mut self, bytes: usize) {
+        self.parcel_bytes = bytes;
     }
 
-    /// Rewrites the shard's file without the space of the rows that have left.
-    ///
-    /// # Errors
-    /// When that fails or takes too long. It is due again later, up to twice.
-    pub fn compact(&mut self) -> BoxFuture<'_, Result<(), SqlError>> {
-        Box::pin(async move {
-            let vacuum = Operation::Alone(statement_call(&self.context, "VACUUM FULL", None)?);
-            let result = self.shard(self.shard).perform(vacuum, Some(COMPACTION_LIMIT)).await;
-            self.compaction.record_attempt(result.is_ok(), Instant::now());
-            result.map(drop)
-        })
+    /// The number of slots that have left since the last call.
+    pub fn take_given(&mut self) -> usize {
+        std::mem::take(&mut self.given)
     }
 
     fn shard(&mut self, shard: u16) -> &mut Backend {
@@ -208,14 +196,12 @@ impl ShardKeeper {
             }
             self.tell(self.shard, &format!("RUNG SHARD GIVE {first} {last} {to}")).await?;
             self.slots.remove(first, last);
-            self.compaction.record_given(usize::from(last - first) + 1);
+            let count = usize::from(last - first) + 1;
+            self.given += count;
             let bytes = self.deliver(first, last, to).await?;
-            self.at_once = match bytes {
-                bytes if bytes < PARCEL.start => (self.at_once * 2).min(MOST_SLOTS),
-                bytes if bytes > PARCEL.end => (self.at_once / 2).max(1),
-                _ => self.at_once,
-            };
-            misplaced -= usize::from(last - first) + 1;
+            let max = usize::from((self.at_once * 2).min(MOST_SLOTS));
+            self.at_once = (count * self.parcel_bytes / bytes.max(1)).clamp(1, max) as u16;
+            misplaced -= count;
         }
         if misplaced == 0 {
             // The slots may hold far more rows by the time of the next move.

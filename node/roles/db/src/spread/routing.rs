@@ -45,11 +45,15 @@ impl Hands {
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
         let mut retries = Retries::new(limit, Instant::now());
-        let mut has_followed = false;
+        let (mut has_followed, mut tries_destination) = (false, false);
         loop {
             let had_transaction = self.has_transaction();
             let route = self.route(call).await?;
-            let done = self.run_on(route, call, operation.clone(), limit).await;
+            let destination = if let Route::Slot(it) = route { self.destination(it) } else { None };
+            let has_begun_there = self.open_at == destination
+                && matches!(route, Route::Slot(slot) if self.open_slot == Some(slot));
+            let shard = destination.filter(|_| tries_destination || has_begun_there);
+            let done = self.run_on(route, shard, call, operation.clone(), limit).await;
             self.forget_lost_transaction();
             let Err(error) = &done else {
                 if matches!(call.statement.kind(), Kind::Schema) {
@@ -77,6 +81,10 @@ impl Hands {
             if let Some(shard) = self.open_at.take() {
                 let _ = self.shard(shard).perform(Operation::Rollback, limit).await;
             }
+            tries_destination = destination.is_some() && !tries_destination;
+            if tries_destination {
+                continue;
+            }
             self.shared.catalogs.forget(&self.database);
             let _ = tokio::time::timeout(LOOK, self.directory.changed()).await;
         }
@@ -85,6 +93,7 @@ impl Hands {
     async fn run_on(
         &mut self,
         route: Route,
+        shard: Option<u16>,
         call: &Arc<Call>,
         operation: Operation,
         limit: Option<Duration>,
@@ -106,7 +115,7 @@ impl Hands {
             Route::First => return self.open_here(0, operation, limit).await,
             Route::Slot(slot) => slot,
         };
-        let shard = self.owner(slot).ok_or_else(elsewhere)?;
+        let shard = shard.or_else(|| self.owner(slot)).ok_or_else(elsewhere)?;
         if self.open_at.is_some_and(|at| at != shard) && self.open_slot == Some(slot) {
             return Err(moved_away());
         }

@@ -125,7 +125,10 @@ impl Sharded {
                 0 => ("app".to_owned(), slots.clone()),
                 _ => (format!("app/{number}"), BTreeMap::new()),
             };
-            databases.insert(name, Database { shards: BTreeMap::from([(0, place)]), slots });
+            databases.insert(
+                name,
+                Database { shards: BTreeMap::from([(0, place)]), slots, ..Database::default() },
+            );
         }
         node.directory.send_replace(Arc::new(Directory { databases, nodes: vec![node.id] }));
     }
@@ -159,4 +162,26 @@ fn a_database_that_never_had_a_table_lists_none() {
     let cluster = Cluster::single();
     let mut operator = Operator::new(cluster.nodes[0].server(), "app").unwrap();
     assert_eq!(cluster.runtime.block_on(operator.tables()).unwrap(), []);
+}
+
+#[test]
+fn statements_find_rows_whose_move_has_not_been_reported() {
+    let setup = "CREATE TABLE items (id int PRIMARY KEY, n int);
+        COMMENT ON TABLE items IS 'shard key: id';
+        INSERT INTO items SELECT id, 0 FROM generate_series(1, 20) AS id";
+    let sharded = Sharded::new(setup, 2);
+    assert!((1..=20).any(|id| sharded.shard_of("items", &id.to_string()) == 1));
+    sharded.cluster.nodes[0].directory.send_modify(|directory| {
+        let app = Arc::make_mut(directory).databases.get_mut("app").unwrap();
+        let stale = BTreeMap::from([(0, SlotSet::all()), (1, SlotSet::default())]);
+        app.assigned = std::mem::replace(&mut app.slots, stale);
+    });
+    let mut client = sharded.client();
+    for id in 1..=20 {
+        let update = format!("UPDATE items SET n = n + 1 WHERE id = {id}");
+        for statement in [&update, "BEGIN", &update, &update, "COMMIT"] {
+            client.run(statement);
+        }
+        assert_eq!(client.value(&format!("SELECT n FROM items WHERE id = {id}")), "3");
+    }
 }

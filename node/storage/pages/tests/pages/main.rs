@@ -1,6 +1,7 @@
 //! Copies of a database, driven as a replicated log would drive them.
 
 mod archive;
+mod compaction;
 mod crashes;
 mod drafts;
 mod examples;

@@ -10,7 +10,7 @@ use crate::queries::databases::{self, recovery};
 use crate::queries::progress::{Progress, node_empty, runs_ended};
 use crate::queries::roles::{has_role, owners};
 use crate::queries::view::View;
-use crate::state::operation::Work;
+use crate::state::operation::{StepRecord, Work};
 use crate::state::rules::{NODE_GRACE_MS, rules};
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, State, StoreKind, words};
 
@@ -20,8 +20,9 @@ const BAD_RELEASE_RESTARTS: u32 = 3;
 /// Copying a large database may take hours and is no failure while it goes on: how many
 /// pieces of 64 MiB copies have taken over, those of all databases together, since
 /// which of them a node waits for is not known from the step.
-pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
+pub(super) fn reached(step: &StepRecord, state: &State, view: &View) -> u64 {
     const PIECE: u64 = 64 << 20;
+    let work = &step.work;
     let copies = || view.soft.values().flat_map(|soft| &soft.databases);
     // Small blobs take time too: a thousand of them count as a piece.
     let buckets = view.soft.values().flat_map(|soft| &soft.buckets);
@@ -46,7 +47,13 @@ pub(super) fn reached(work: &Work, state: &State, view: &View) -> u64 {
             let pieces = copies().map(|copy| copy.snapshot_bytes / PIECE).chain(blobs);
             pieces.chain(moved).chain(started).sum()
         }
-        Work::SlotsPlaced { database } => databases::slots_in_place(database, state, view),
+        Work::SlotsPlaced { database } => {
+            // A compaction ends when it makes no progress, so its time counts as progress.
+            let has_compacted = view.now_ms > step.reached_ms + step.budget_ms / 2
+                && databases::shards_told(database, view).any(|it| it.is_compacting);
+            let slots = databases::slots_in_place(database, state, view);
+            slots.max(step.reached + u64::from(has_compacted))
+        }
         _ => 0,
     }
 }

@@ -104,7 +104,7 @@ fn hot_primaries_of_different_pools_are_separated() {
 }
 
 #[test]
-fn a_large_shard_is_emptied_once_so_that_it_can_be_compacted() {
+fn a_large_shard_gives_away_only_the_rows_that_it_must() {
     let mut world = site(9, 1);
     let group = world.state().databases["shop"].shards[&0].group;
     world.groups.get_mut(&group).unwrap().bytes = GIB;
@@ -114,7 +114,7 @@ fn a_large_shard_is_emptied_once_so_that_it_can_be_compacted() {
         slots.extend(world.state().databases["shop"].shards[&0].slots.clone());
     }
     slots.dedup();
-    assert!(slots.ends_with(&[(0, 0), (0, 1820)]), "{slots:?}");
+    assert!(slots.ends_with(&[(0, 16383), (0, 1820)]), "{slots:?}");
 }
 
 #[test]

@@ -1,0 +1,43 @@
+//! A step of an online compaction, which is replicated like any other commit.
+
+use std::sync::Arc;
+
+use rung_pages::Compaction;
+use rung_sql::Written;
+
+use crate::changes::Changed;
+use crate::desk::Waiting;
+use crate::error::ShardError;
+use crate::job::{Answer, Reply};
+use crate::outbox::Commit;
+use crate::token::Token;
+use crate::writer::Writer;
+
+impl Writer {
+    pub fn compact(
+        &mut self,
+        progress: Compaction,
+        pages: usize,
+        reply: Reply<Option<Compaction>>,
+        epoch: u64,
+    ) {
+        let (core, ticket) = (Arc::clone(&self.core), self.connected().ticket);
+        let stepped = core.store().and_then(|mut store| {
+            core.capture_deferred(&mut store);
+            Ok((store.compact(progress, pages)?, store))
+        });
+        let (next, mut store) = match stepped {
+            Ok(stepped) => stepped,
+            Err(error) => return drop(reply.send(Err(ShardError::Failed(error.to_string())))),
+        };
+        let answer = Box::new(|settled: Answer<Token>| drop(reply.send(settled.map(|_| next))));
+        let (waiting, before) = (vec![Waiting { kept: true, answer }], store.tip().sequence);
+        let captured = core.capture(&mut store, Commit { ticket, epoch, waiting });
+        // No row has changed, so optimistic transactions and cached results stay valid.
+        core.note_changes(&store, before, Changed::nothing(), Written::Tables([].into()));
+        drop(store);
+        if let Err(failed) = captured {
+            self.take_back(failed);
+        }
+    }
+}
