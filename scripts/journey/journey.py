@@ -330,9 +330,9 @@ class Journey:
         self.cluster.join("west", "n5", "n6")
         self.cluster.join("north", "n7")
         self.names.servers += [self.cluster.address("n5"), self.cluster.address("n6")]
-        self.cluster.ctl("scale queue 3")
         for one, other in [("east", "west"), ("east", "north"), ("west", "north")] if self.apart else []:
             self.cluster.ctl(f"chaos link {one} {other} --delay {self.apart // 2}ms --for 10m")
+        self.cluster.ctl("scale queue 3")
         say("  $ ctl can-lose east")
         self.cluster.commands.append("ctl can-lose east")
         self.cluster.until("east can be lost", lambda: self.cluster.can_lose("east"))

@@ -11,6 +11,8 @@ import zlib
 from visitors import SITE, Names
 
 BOUNDARY = "journey"
+# An account's page lists only its latest 100 photos.
+ACCOUNTS = 5
 
 
 def picture(shade: int) -> bytes:
@@ -31,6 +33,7 @@ class Photographer:
     def __init__(self, names: Names) -> None:
         self.names = names
         self.cookie = ""
+        self.cookies: list[str] = []
         self.uploaded = 0
         # The connection was lost after the photo was sent: nobody can know.
         self.unknown = 0
@@ -60,16 +63,20 @@ class Photographer:
             time.sleep(0.1)
 
     def start(self) -> None:
-        form = urllib.parse.urlencode({"name": "photographer", "password": "a long journey"})
-        status = self.post("/signup", "application/x-www-form-urlencoded", form.encode())
-        if status != 303:
-            raise SystemExit(f"journey: signing up gave {status}")
+        for number in range(ACCOUNTS):
+            form = urllib.parse.urlencode({"name": f"photographer{number}", "password": "a long journey"})
+            self.cookie = ""
+            status = self.post("/signup", "application/x-www-form-urlencoded", form.encode())
+            if status != 303:
+                raise SystemExit(f"journey: signing up gave {status}")
+            self.cookies.append(self.cookie)
         self.thread.start()
 
     def upload(self) -> None:
         shade = 0
         while not self.stopping.wait(1):
             shade += 1
+            self.cookie = self.cookies[shade % ACCOUNTS]
             head = f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="photo"; filename="p.png"\r\n'
             body = head.encode() + b"Content-Type: image/png\r\n\r\n" + picture(shade) + f"\r\n--{BOUNDARY}--\r\n".encode()
             status = self.post("/photos", f"multipart/form-data; boundary={BOUNDARY}", body)
@@ -82,7 +89,7 @@ class Photographer:
         self.stopping.set()
         self.thread.join()
 
-    def get(self, path: str) -> bytes:
+    def get(self, path: str, cookie: str) -> bytes:
         """The response body, or nothing if no load balancer responds."""
         for place in self.names.look_up():
             try:
@@ -90,7 +97,7 @@ class Photographer:
             except OSError:
                 continue
             try:
-                connection.request("GET", path, headers={"Host": SITE, "Cookie": self.cookie})
+                connection.request("GET", path, headers={"Host": SITE, "Cookie": cookie})
                 return connection.getresponse().read()
             except (OSError, http.client.HTTPException):
                 continue
@@ -98,14 +105,15 @@ class Photographer:
                 connection.close()
         return b""
 
-    def pictures(self) -> list[str]:
-        """The paths of the pictures on the account's page."""
-        return re.findall(r'<img src="(/photos/[^"]+)"', self.get("/").decode())
+    def pictures(self) -> dict[str, str]:
+        """The paths of the pictures on the accounts' pages, each with its account's cookie."""
+        pattern = re.compile(r'<img src="(/photos/[^"]+)"')
+        return {path: it for it in self.cookies for path in pattern.findall(self.get("/", it).decode())}
 
     def unreadable(self) -> int:
         """Photos on the page whose original is not returned. The query string avoids the CDN's cache."""
         uploads = {picture(shade) for shade in range(256)}
-        return sum(self.get(path.removesuffix("/small") + "?check") not in uploads for path in self.pictures())
+        return sum(self.get(path.removesuffix("/small") + "?check", it) not in uploads for path, it in self.pictures().items())
 
     def lost(self, patience: float = 60) -> int:
         """Photos that were accepted and are not there, or have no thumbnail after a while."""

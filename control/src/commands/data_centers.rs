@@ -115,7 +115,10 @@ async fn list(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
     screen.show(
         &all,
         |all| all.iter().map(|dc| dc.name.clone()).collect(),
-        |all| screen.table(&table(all)),
+        |all| {
+            let tables = std::iter::once(table(all)).chain(homes_table(all));
+            Vec::from_iter(tables.map(|table| screen.table(&table))).join("\n")
+        },
     );
     Ok(Exit::Done)
 }
@@ -151,21 +154,21 @@ fn describe(name: &str, status: &Status, breaks: Vec<String>) -> DataCenter {
     }
 }
 
-fn table(all: &[DataCenter]) -> Table {
-    let mut table = Table::new(&[
-        "DC",
-        "NODES",
-        "SHARE",
-        "WEB",
-        "CACHES",
-        "PRIMARIES",
-        "HOMES",
-        "ROUND TRIPS",
-        "REDUNDANT",
-    ]);
+fn homes_table(all: &[DataCenter]) -> Option<Table> {
+    let list = |items: &[String]| if items.is_empty() { "-".to_owned() } else { items.join(", ") };
+    let mut table = Table::new(&["DC", "ROUND TRIPS", "HOME OF"]);
     for dc in all {
-        let times =
-            Vec::from_iter(dc.round_trips_ms.iter().map(|(dc, ms)| format!("{dc} {ms:.1} ms")));
+        let times = dc.round_trips_ms.iter().map(|(dc, ms)| format!("{dc} {ms:.1} ms"));
+        let cells = [dc.name.clone(), list(&Vec::from_iter(times)), list(&dc.homes)];
+        table.row(cells.map(Cell::from).into());
+    }
+    all.iter().any(|dc| !dc.round_trips_ms.is_empty() || !dc.homes.is_empty()).then_some(table)
+}
+
+fn table(all: &[DataCenter]) -> Table {
+    let mut table =
+        Table::new(&["DC", "NODES", "SHARE", "WEB", "CACHES", "PRIMARIES", "REDUNDANT"]);
+    for dc in all {
         let name = if dc.draining { format!("{} (drained)", dc.name) } else { dc.name.clone() };
         let tone = if dc.up == dc.nodes { Tone::Good } else { Tone::Bad };
         let loss = match dc.breaks.as_slice() {
@@ -182,8 +185,6 @@ fn table(all: &[DataCenter]) -> Table {
             dc.web.to_string().into(),
             dc.caches.to_string().into(),
             dc.primaries.len().to_string().into(),
-            dc.homes.len().to_string().into(),
-            if times.is_empty() { "-".into() } else { times.join(", ").into() },
             loss,
         ]);
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
 
 use crate::database::{Database, Error};
-use crate::trace::commented;
+use crate::trace::{Session, commented};
 
 const SHOWN: i64 = 200;
 const MAX_PHONE_NUMBERS: usize = 20;
@@ -76,16 +76,16 @@ pub async fn put(database: &Database, person: &Person) -> Result<(), Error> {
 
 /// All, or the one with that id.
 pub async fn find(database: &Database, id: Option<i32>) -> Result<Vec<Person>, Error> {
-    let rows = database
-        .read(async |client| {
-            let select = "SELECT people.id, first_name, last_name, street_address, city, state, \
+    let query = async |client: &mut Session| {
+        let select = "SELECT people.id, first_name, last_name, street_address, city, state, \
                           postal_code, number \
                           FROM people LEFT JOIN phone_numbers ON phone_numbers.person = people.id \
                           WHERE ($1::integer IS NULL OR people.id = $1) \
                           ORDER BY people.id, place LIMIT $2";
-            client.query(select, &[&id, &SHOWN]).await
-        })
-        .await?;
+        client.query(select, &[&id, &SHOWN]).await
+    };
+    // A client that has just stored a person must find it. The list may lag.
+    let rows = if id.is_some() { database.run(query).await } else { database.read(query).await }?;
     let mut people = BTreeMap::new();
     for row in &rows {
         let person = people.entry(row.get::<_, i32>(0)).or_insert_with(|| of_row(row));
