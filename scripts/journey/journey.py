@@ -263,7 +263,7 @@ class Journey:
     def caches(self) -> None:
         self.cluster.ctl("scale cache 2")
         self.cluster.ctl("scale cdn 2")
-        self.visitors.pictures = self.photographer.pictures()
+        self.visitors.pictures = list(self.photographer.pictures())
         self.cluster.until("a picture was given out without the app", self.has_saved)
 
     def has_saved(self) -> bool:
