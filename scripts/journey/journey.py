@@ -343,6 +343,7 @@ class Journey:
         self.cluster.until("east can be lost", lambda: self.cluster.can_lose("east"))
 
     def loss(self) -> None:
+        self.photographer.unknown_statuses.add(502)
         self.cluster.kill("east")
         self.cluster.until("a row is written again", self.is_written, 30)
         say(textwrap.indent(self.cluster.ctl("files du photos").rstrip(), "  "))

@@ -37,6 +37,8 @@ class Photographer:
         self.uploaded = 0
         # The connection was lost after the photo was sent: nobody can know.
         self.unknown = 0
+        # Once the home is killed, a distant load balancer reports that loss as 502.
+        self.unknown_statuses = {0}
         self.refused: list[str] = []
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self.upload, daemon=True)
@@ -81,8 +83,8 @@ class Photographer:
             body = head.encode() + b"Content-Type: image/png\r\n\r\n" + picture(shade) + f"\r\n--{BOUNDARY}--\r\n".encode()
             status = self.post("/photos", f"multipart/form-data; boundary={BOUNDARY}", body)
             self.uploaded += status == 303
-            self.unknown += status == 0
-            if status not in (0, 303):
+            self.unknown += status in self.unknown_statuses
+            if status not in {303, *self.unknown_statuses}:
                 self.refused.append(f"status {status}")
 
     def stop(self) -> None:
