@@ -3,6 +3,7 @@
 //! writer when it ends. It is kept if all of them come to the same then.
 
 mod catch_up;
+pub(crate) mod rehearsal;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
@@ -158,6 +159,24 @@ impl Snapshot {
             // If it takes longer, the writer is waited for, which comes after it too.
             timeout_at(until.into(), made).await.ok()?;
         }
+    }
+
+    /// Runs the steps on this snapshot. Returns whether that was possible.
+    fn replay(
+        &self,
+        steps: &mut Steps,
+        until: Instant,
+        cancel: &Cancel,
+    ) -> Result<bool, ShardError> {
+        let replayed = with_sandbox(&self.holder, |sandbox| {
+            let log = sandbox.changes.clone();
+            execute(sandbox, None, until, cancel, &mut |executor, _| steps.again(executor, &log))
+        })?;
+        let Tried::Done(replayed, done) = replayed else { return Ok(false) };
+        replayed?;
+        steps.forget_inserted();
+        steps.note(done.changes);
+        Ok(true)
     }
 
     /// Ends it.

@@ -13,11 +13,12 @@ use crate::batch::panicked;
 use crate::cancel::Cancel;
 use crate::confirm::latest_epoch;
 use crate::core::Core;
+use crate::draft::rehearsal::{Performed, Rehearsal};
 use crate::draft::{Draft, Trial, Tried};
 use crate::error::ShardError;
-use crate::job::{self, Answer, Once, Stage};
+use crate::job::{self, Answer, Boxed, Once, Stage};
 use crate::shard::Shard;
-use crate::steps::Claim;
+use crate::steps::{Claim, Steps};
 use crate::token::Token;
 use crate::transaction::{Part, Step, until_settled};
 use crate::turn::{Length, Stopped, Turn};
@@ -29,6 +30,8 @@ pub(crate) struct Handle {
     number: u64,
     /// Of the draft that it was. Others shall not read what it is about to change.
     claim: Option<Arc<Claim>>,
+    /// All statements so far, as long as the next one can be rehearsed after them.
+    steps: Option<Box<Steps>>,
     /// Why the transaction is over, once it is.
     ended: Arc<Mutex<Option<ShardError>>>,
 }
@@ -160,7 +163,13 @@ impl WriteTransaction {
             }
         }
         let handle = self.hold(until, cancel).await?;
-        handle.run_short(until, cancel, length, work).await
+        let rehearsal = handle.steps.take().and_then(|steps| {
+            Rehearsal::new(&handle.core, *steps, trial, (until, cancel), &mut work)
+        });
+        match rehearsal {
+            Some(rehearsal) => handle.perform(until, cancel, rehearsal, work).await,
+            None => handle.run_short(until, cancel, length, work).await,
+        }
     }
 
     /// Takes the writer, if the transaction does not have it, and does with it what was
@@ -190,9 +199,14 @@ impl WriteTransaction {
         if !steps.is_empty() {
             handle.claim = Some(Arc::clone(steps.claim()));
             let core = Arc::clone(&handle.core);
-            let work = move |executor: &mut Executor| steps.again(executor, &core.changes);
-            handle.run(until, cancel, work).await??;
+            let work = move |executor: &mut Executor| {
+                let replayed = steps.again(executor, &core.changes).map(|()| steps);
+                let is_same = replayed.is_ok();
+                (replayed, is_same)
+            };
+            steps = handle.run_judged(until, cancel, work).await??;
         }
+        handle.steps = Some(Box::new(steps));
         Ok(handle)
     }
 
@@ -228,7 +242,7 @@ impl WriteTransaction {
 
 impl Handle {
     pub fn new(core: Arc<Core>, number: u64, ended: Arc<Mutex<Option<ShardError>>>) -> Self {
-        Self { core, number, claim: None, ended }
+        Self { core, number, claim: None, steps: None, ended }
     }
 
     /// See [`WriteTransaction::run`].
@@ -238,12 +252,51 @@ impl Handle {
         cancel: &Cancel,
         work: impl FnOnce(&mut Executor) -> R + Send + 'static,
     ) -> Result<R, ShardError> {
+        self.run_judged(until, cancel, move |executor| (work(executor), false)).await
+    }
+
+    /// As [`Handle::run`]. The work also says whether its result may leave before the preceding
+    /// commits are settled.
+    async fn run_judged<R: Send + 'static>(
+        &mut self,
+        until: Instant,
+        cancel: &Cancel,
+        work: impl FnOnce(&mut Executor) -> (R, bool) + Send + 'static,
+    ) -> Result<R, ShardError> {
+        self.steps = None;
         let (reply, answer) = oneshot::channel();
         let work: Once = Box::new(move |executor| Box::new(work(executor)));
-        let part = Part { work, until, cancel: cancel.clone(), reply };
+        let may_leave =
+            |result: &Boxed| matches!(result.downcast_ref::<(R, bool)>(), Some((_, true)));
+        let part = Part { work, may_leave, until, cancel: cancel.clone(), reply };
         self.step(Step::Run(part))?;
         let result = self.wait(answer, until, cancel.clone()).await?;
-        Ok(*result.downcast::<R>().expect("the result is of the work's own type"))
+        Ok(result.downcast::<(R, bool)>().expect("the result is of the work's own type").0)
+    }
+
+    async fn perform<R: Send + 'static>(
+        &mut self,
+        until: Instant,
+        cancel: &Cancel,
+        rehearsal: Rehearsal<R>,
+        work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
+    ) -> Result<R, ShardError> {
+        let work = move |executor: &mut Executor| {
+            let performed = rehearsal.perform(executor, work);
+            if performed.is_err() && !executor.connection().is_autocommit() {
+                // The statement's effect is unknown. If this fails too, so does the commit.
+                let _ = executor.connection().execute_batch("ROLLBACK");
+            }
+            let is_same = matches!(performed, Ok(Performed::Same(..)));
+            (performed, is_same)
+        };
+        match self.run_judged(until, cancel, work).await?? {
+            Performed::Same(result, steps) => {
+                self.steps = Some(Box::new(steps));
+                Ok(result)
+            }
+            Performed::Different(result) => Ok(result),
+        }
     }
 
     /// See [`WriteTransaction::run_short`].
@@ -264,7 +317,9 @@ impl Handle {
         result
     }
 
-    async fn commit(self, until: Instant) -> Result<Token, ShardError> {
+    async fn commit(mut self, until: Instant) -> Result<Token, ShardError> {
+        // Group commit would wait for them as for another transaction.
+        self.steps = None;
         let (reply, answer) = oneshot::channel();
         match self.take_short() {
             Some((mut writer, epoch)) => {

@@ -27,6 +27,8 @@ pub(crate) enum Step {
 /// Some of its statements.
 pub(crate) struct Part {
     pub work: Once,
+    /// Whether the result reveals nothing about commits that are not settled.
+    pub may_leave: fn(&Boxed) -> bool,
     pub until: Instant,
     pub cancel: Cancel,
     pub reply: Reply<Boxed>,
@@ -208,12 +210,18 @@ impl Writer {
                 self.commit_transaction(epoch, reply);
                 self.end(ShardError::Lost);
             }
-            Step::Run(Part { work, until, cancel, reply }) => {
+            Step::Run(Part { work, may_leave, until, cancel, reply }) => {
                 let core = Arc::clone(&self.core);
                 let began = Instant::now();
                 let result = self.run_step(work, until, cancel);
                 match self.is_over(result.as_ref().err()) {
                     Some(why) => self.end(why),
+                    None if result.as_ref().is_ok_and(may_leave) => {
+                        self.put_back(began.elapsed());
+                        // Whoever asked may have gone.
+                        let _ = reply.send(result);
+                        return;
+                    }
                     None => self.put_back(began.elapsed()),
                 }
                 // The client may go on with the writer once it is answered. Whoever asked

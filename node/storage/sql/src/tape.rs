@@ -21,6 +21,11 @@ impl Tape {
     pub fn is_refused(&self) -> bool {
         self.refused
     }
+
+    /// Whether the statement used no random or sequence value.
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
 }
 
 /// What happens to what functions ask for.

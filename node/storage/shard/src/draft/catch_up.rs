@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rung_sql::Executor;
 use tokio::time::timeout_at;
 
-use super::{Draft, Part, Snapshot, Tried, execute, with_sandbox};
+use super::{Draft, Part, Snapshot, Tried};
 use crate::cancel::Cancel;
 use crate::changes::Row;
 use crate::claims::{HELD, Taken, until_ended};
@@ -132,17 +132,9 @@ impl Draft {
         if epoch != self.epoch {
             return Err(ShardError::Lost);
         }
-        let steps = &mut self.steps;
-        let moved = with_sandbox(&snapshot.holder, |sandbox| {
-            let log = sandbox.changes.clone();
-            execute(sandbox, None, wait.until, wait.cancel, &mut |executor, _| {
-                steps.again(executor, &log)
-            })
-        })?;
-        let Tried::Done(moved, done) = moved else { return Ok(false) };
-        moved?;
-        self.steps.forget_inserted();
-        self.steps.note(done.changes);
+        if !snapshot.replay(&mut self.steps, wait.until, wait.cancel)? {
+            return Ok(false);
+        }
         (self.snapshot, self.position, self.is_ahead) = (snapshot, position, false);
         Ok(true)
     }

@@ -11,6 +11,7 @@ mod idle;
 mod interactive;
 mod limits;
 mod one_copy;
+mod rehearsals;
 mod short;
 mod support;
 mod three_copies;

@@ -325,7 +325,7 @@ impl Client {
         let is_of_any = matches!(way, Way::DraftOfAny | Way::DraftOfRows);
         let outcome = if is_of_any { of_any_place } else { of_place };
         let trial = Trial::Kept { key, outcome, part: Part::Write };
-        let place = transaction.try_short(deadline, &cancel, trial, |_| Length::Short, first);
+        let place = transaction.try_short(deadline, &cancel, trial, self.length(), first);
         let (place, places) = place.await?.map_err(failed)?;
         if places.last() != Some(&(place, id)) || places.len() as i64 != place {
             self.world.cluster.wrong(format!("{id} is not the last at its place {place}"));
@@ -344,7 +344,7 @@ impl Client {
                     let outcome =
                         |appended: &Result<(), Box<SqlError>>| appended.clone().map(|()| 0);
                     let trial = Trial::Kept { key, outcome, part: Part::Write };
-                    transaction.try_short(deadline, &cancel, trial, |_| Length::Short, next).await?
+                    transaction.try_short(deadline, &cancel, trial, self.length(), next).await?
                 }
                 false => transaction.run(deadline, &cancel, next).await?,
             };
@@ -380,7 +380,7 @@ impl Client {
             let claims = self.rng.random_bool(0.5);
             let part = if claims { Part::ConditionalWrite } else { Part::RowWrite };
             let trial = Trial::Kept { key, outcome, part };
-            let done = transaction.try_short(deadline, &cancel, trial, |_| Length::Short, counts);
+            let done = transaction.try_short(deadline, &cancel, trial, self.length(), counts);
             done.await?.map_err(failed)?;
             sleep(Duration::from_micros(self.rng.random_range(0..3_000))).await;
             let began = Instant::now();
@@ -395,6 +395,12 @@ impl Client {
             sleep(Duration::from_micros(self.rng.random_range(0..3_000))).await;
         }
         Ok(())
+    }
+
+    /// A long write takes the writer, and is rehearsed if the log is slow.
+    fn length(&mut self) -> impl FnMut(&mut Executor) -> Length + use<> {
+        let length = if self.rng.random_bool(0.2) { Length::Long } else { Length::Short };
+        move |_| length
     }
 
     fn level(&mut self) -> (Level, ReadLevel) {
