@@ -215,3 +215,37 @@ fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader()
     site.ctl(&["backup", "restore", "shop", "--at", &before_split, "--accept-data-loss"]).expect(0);
     site.expect_batches("shop", 1);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_reverted_cluster_begins_new_chains_and_the_old_ones_stay_restorable() {
+    let mut site = Site::start();
+    let nodes = site.cluster.running();
+    let while_stopped = |site: &mut Site, script: &str| {
+        nodes.iter().for_each(|node| assert_eq!(site.cluster.stop(node), Some(0)));
+        for data in nodes.iter().map(|node| site.cluster.data(node)) {
+            run(Command::new("sh").args(["-ec", script]).arg(data), SOON).expect(0);
+        }
+        nodes.iter().for_each(|node| site.cluster.restart(node));
+        until("the stores are back", SOON, || {
+            (site.ctl(&["can-lose", "1"]).code == 0).then_some(())
+        });
+    };
+    let archive = site.path("archive");
+    fs::create_dir(&archive).unwrap();
+    site.ctl(&["db", "archive", "shop", "--to", &archive]).expect(0);
+    site.write(1);
+    while_stopped(&mut site, r#"cp -a "$0" "$0.snapshot""#);
+    site.write(2);
+    let before_revert = site.write(3);
+    while_stopped(&mut site, r#"rm -r "$0"; mv "$0.snapshot" "$0""#);
+    site.write(2);
+    assert!(site.ctl(&["doctor"]).says("a new chain has begun"));
+
+    site.ctl(&["backup", "restore", "shop", "--as", "current"]).expect(0);
+    site.expect_batches("current", 2);
+    site.ctl(&["backup", "restore", "shop", "--at", &before_revert, "--as", "undone"]).expect(0);
+    site.expect_batches("undone", 3);
+    let mut folders = fs::read_dir(&archive).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(folders.any(|name| name.to_string_lossy().starts_with("diverged-")));
+}

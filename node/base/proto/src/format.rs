@@ -23,7 +23,7 @@
 //! | 16 | 0.4 | language runtimes, release checks, private services, volumes, expiring apps, process alerts, heartbeats |
 //! | 17 | 0.4 | sandboxes, memory and CPU limits of databases |
 //! | 18 | 0.5 | watched rollouts, blocked addresses, settings of the request queue, retained variables, effects of steps, restores that switch all stores at once, undoing of sharding, `ctl grow` |
-//! | 19 | 0.6 | read leases, current reads by default, regions and homes of apps |
+//! | 19 | 0.6 | read leases, current reads by default, regions and homes of apps, outcomes of requests, new backup chains after a revert |
 
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 19;

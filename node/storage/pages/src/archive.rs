@@ -16,12 +16,14 @@
 //! DESIGN.md has the formats.
 
 mod catalog;
+mod descent;
 mod format;
 mod replay;
 mod segment;
 mod writer;
 
 pub use catalog::{BaseFile, Catalog, Damage, EntriesFile, Range};
+pub use descent::Descent;
 pub use format::{ArchiveId, BaseHeader, SegmentEnd, SegmentHeader};
 pub use replay::{Moment, Replay, Restored, Target, replay};
 pub use segment::{Record, SegmentReader};

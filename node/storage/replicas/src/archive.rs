@@ -9,6 +9,7 @@ mod archiver;
 mod restore;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rung_pages::archive::ArchiveId;
@@ -89,14 +90,19 @@ impl Actor for ArchiveActor {
         let writer = format!("{}x{}", host.name(), host.incarnation.0);
         let (archiver, shard) = (self.archiver.take(), self.shard.clone());
         let (setting, group, number) = (self.setting.clone(), *group, *number);
+        let (host, database) = (Arc::clone(host), self.record.database.clone());
         let step = self.work.run(async move {
             let archiver = match archiver {
                 Some(archiver) => archiver,
                 None => {
-                    Archiver::open(setting, number, id, writer)
-                        .await?
-                        .enter_generation(&shard)
-                        .await?
+                    let open = || Archiver::open(setting.clone(), number, id, writer.clone());
+                    let mut archiver = open().await?;
+                    if archiver.has_diverged(&shard).await? {
+                        archiver.set_aside(number).await?;
+                        host.report_diverged_backup(&database);
+                        archiver = open().await?;
+                    }
+                    archiver.enter_generation(&shard).await?
                 }
             };
             archiver.step(&shard).await

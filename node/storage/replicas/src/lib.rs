@@ -13,6 +13,7 @@
 //!
 //! This crate serves no clients, and does not decide where copies belong.
 
+mod ancestry;
 mod archive;
 mod backup;
 mod changes;

@@ -169,6 +169,11 @@ impl Shard {
         self.0.core.token(&self.0.core.gate.position())
     }
 
+    /// The same with the hash of the history.
+    pub fn history(&self) -> rung_pages::Position {
+        self.0.core.gate.position()
+    }
+
     /// How the copy is doing now.
     pub fn status(&self) -> ShardStatus {
         let core = &self.0.core;

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use std::time::Duration;
+
 use rung_proto::api::{Finding, Severity};
 
 use super::DIVERGED;
@@ -25,6 +27,24 @@ pub(super) fn disk(node: &str, symptom: Symptom, is_isolated: bool) -> Finding {
     };
     let next = "check the disk and its load; the node recovers automatically";
     finding(severity, CHECK, format!("the disk of {node} {cause}; {action}"), next)
+}
+
+pub(super) fn probation(node: &str, left: Duration) -> Finding {
+    let message = format!(
+        "the disk of {node} stalled recently; it gets primaries and new replicas only where no \
+         other node can, for another {} s",
+        left.as_secs().next_multiple_of(10)
+    );
+    finding(Severity::Warning, CHECK, message, "check the disk and its load")
+}
+
+pub(super) fn diverged_backup(store: &str) -> Finding {
+    let message = format!(
+        "the backup of {store} has writes that the store lacks, as after a revert to a snapshot; \
+         a new chain has begun, and the old one remains restorable"
+    );
+    let next = "to recover those writes, restore a time from before the revert under another name";
+    finding(Severity::Warning, CHECK, message, next)
 }
 
 pub(super) fn reverted(node: &str, is_waiting: bool) -> Finding {

@@ -26,6 +26,7 @@ use crate::home::{Home, make_for, remove_all};
 use crate::lease::Lease;
 use crate::process::{Ends, Tail, run, spawn};
 use crate::sql::Admin;
+use crate::timelines::WAL;
 
 /// How often it is looked whether the archive has everything.
 const LOOK: Duration = Duration::from_secs(1);
@@ -139,6 +140,20 @@ pub async fn archive(
         None if keeper.is_fenced().await? => return Err(Problem::new("it is being upgraded")),
         None => at(options, move |options| begin_log(options, account, next.as_deref())).await?,
     };
+    let (wal, own, position) =
+        (log.path.join("wal"), home.data().join(WAL), keeper.position().await?);
+    if at(options, move |_| has_diverged(&wal, &own, timeline, position)).await? {
+        if !options.lease.holds() {
+            return Err(Problem::new("the archive has WAL of another primary"));
+        }
+        tracing::warn!(
+            role = "db",
+            "the archive has WAL that the database lacks; starting a new log"
+        );
+        said.send_modify(|said| said.gaps += 1);
+        let next = successor.clone();
+        log = at(options, move |options| begin_log(options, account, next.as_deref())).await?;
+    }
     loop {
         let (path, tail) = (log.path.clone(), Tail::default());
         let (wal, primary) = (path.join("wal"), home.clone());
@@ -163,6 +178,28 @@ pub async fn archive(
         said.send_modify(|said| (said.gaps, said.base_ms) = (said.gaps + 1, None));
         let next = successor.clone();
         log = at(options, move |options| begin_log(options, account, next.as_deref())).await?;
+    }
+}
+
+/// Whether the newest archived segment is not the server's own, as after a revert to a snapshot.
+fn has_diverged(archive: &Path, own: &Path, timeline: u32, position: u64) -> io::Result<bool> {
+    let names =
+        fs::read_dir(archive)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let newest = names.iter().filter_map(|name| Some((name.get(..24)?, place(name)?, name))).max();
+    let Some((segment, start, name)) = newest else { return Ok(false) };
+    let archived_timeline = u32::from_str_radix(&segment[..8], 16).unwrap_or(0);
+    if archived_timeline != timeline {
+        return Ok(archived_timeline > timeline);
+    }
+    let archived = fs::read(archive.join(name))?;
+    let length = archived.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    match fs::read(own.join(segment)) {
+        _ if start + length as u64 > position => Ok(true),
+        Ok(own) => Ok(!own.starts_with(&archived[..length])),
+        // The archive then has a gap, which begins a new log too.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

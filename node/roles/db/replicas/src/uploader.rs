@@ -64,7 +64,8 @@ pub fn spec(
             cuts
         });
         let reporter = backups.reporter(&options.database, shard.unwrap_or(0), &target);
-        Uploader { status, cuts, reporter, reported: UploadStatus::default() }
+        let (host, database) = (Arc::clone(&replicas.host), options.database);
+        Uploader { host, database, status, cuts, reporter, reported: UploadStatus::default() }
     };
     ChildSpec::actor("uploader", create).never_give_up()
 }
@@ -81,6 +82,8 @@ async fn apply_retention(folder: Repository, keep_ms: u64) {
 struct StatusChanged;
 
 struct Uploader {
+    host: Arc<rung_host::Host>,
+    database: String,
     status: watch::Receiver<UploadStatus>,
     /// On a coordinator. Only cuts can be restored, so they are its progress.
     cuts: Option<watch::Receiver<UploadStatus>>,
@@ -101,6 +104,9 @@ impl Actor for Uploader {
                 problem: status.problem.or(problem),
                 ..status
             };
+        }
+        if status.divergences > self.reported.divergences {
+            self.host.report_diverged_backup(&self.database);
         }
         self.reporter.pending(status.pending_bytes);
         if (status.complete_ms, &status.problem)

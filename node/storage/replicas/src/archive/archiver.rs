@@ -13,6 +13,7 @@ use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::shard_dir;
+use crate::ancestry::{self, Ancestry};
 
 /// Bytes that are read of the log at once.
 const PIECE: usize = 4 << 20;
@@ -97,6 +98,24 @@ impl Archiver {
         };
         opened.note();
         Ok(opened)
+    }
+
+    /// Whether the archive has commits that the store has lost, as after a revert of its machine.
+    pub async fn has_diverged(&mut self, shard: &Shard) -> Result<bool, StepError> {
+        let Some(end) = self.writer.chain_end() else { return Ok(false) };
+        Ok(ancestry::of(end, shard).await? == Ancestry::Diverged)
+    }
+
+    /// Moves the shard's files into a subdirectory, which is an archive of its own.
+    pub async fn set_aside(self, shard: u32) -> Result<(), StepError> {
+        let dir = PathBuf::from(&self.status.dir);
+        blocking(move || {
+            let aside = dir.join(format!("diverged-{}", now_ms()));
+            std::fs::create_dir_all(&aside)
+                .and_then(|()| std::fs::rename(shard_dir(&dir, shard), shard_dir(&aside, shard)))
+                .map_err(|source| ArchiveError::Io { what: "set aside", path: dir, source })
+        })
+        .await
     }
 
     /// Ends the chain of an earlier generation, whose log indexes mean nothing in this group.

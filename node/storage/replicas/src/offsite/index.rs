@@ -27,7 +27,7 @@ pub struct File {
     pub last_ms: u64,
 }
 
-/// The files of one Raft group, whose history is linear. Each list is sorted by `after`.
+/// The files of one linear history. Each list is sorted by `after`.
 #[derive(Clone, Default, Debug)]
 pub struct Generation {
     pub bases: Vec<File>,
@@ -203,7 +203,7 @@ impl ShardIndex {
 }
 
 impl Generation {
-    fn files(&self) -> impl Iterator<Item = &File> {
+    pub fn files(&self) -> impl Iterator<Item = &File> {
         self.bases.iter().chain(&self.markers).chain(&self.entries)
     }
 

@@ -35,6 +35,7 @@ impl Retention {
     pub fn start_if_due(
         &mut self,
         source: &Source,
+        branch: u64,
         uploaded: Marker,
         external: Option<&dyn ExternalUploader>,
     ) {
@@ -49,7 +50,13 @@ impl Retention {
         let removed = numbers.filter(|number| !shards.contains(number)).collect();
         let cutoff_ms = uploaded.complete_ms.saturating_sub(source.keep_ms);
         let external = external.map(|external| external.expire(cutoff_ms));
-        let pass = Pass { source: source.clone(), sequence: uploaded.sequence, removed, cutoff_ms };
+        let pass = Pass {
+            source: source.clone(),
+            branch,
+            sequence: uploaded.sequence,
+            removed,
+            cutoff_ms,
+        };
         self.running = Some(rung_runtime::spawn(pass.run(external)));
         self.due_ms = now_ms() + (source.keep_ms / 4).clamp(MIN_INTERVAL_MS, MAX_INTERVAL_MS);
         self.shards = shards;
@@ -78,6 +85,7 @@ impl Retention {
 
 struct Pass {
     source: Source,
+    branch: u64,
     sequence: u64,
     /// Shards that were merged away. They have no uploader, so shard 0's cleans up after them.
     removed: BTreeSet<u32>,
@@ -92,7 +100,7 @@ impl Pass {
     ) -> Result<bool, Failure> {
         let Source { folder, record, .. } = &self.source;
         let own = list_shard(folder, record.shard).await?;
-        let chain = own.generations.get(&record.generation).and_then(Generation::newest_chain);
+        let chain = own.generations.get(&self.branch).and_then(Generation::newest_chain);
         if chain.is_none_or(|chain| chain.last < self.sequence) {
             return Ok(false);
         }

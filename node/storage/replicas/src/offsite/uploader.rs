@@ -20,6 +20,7 @@ use super::retention::Retention;
 use super::round::{CONFIRM_TIMEOUT, Round};
 use super::spool::Spool;
 use super::{ExternalData, ExternalSource, ExternalUploader, disk_failure, list_shard};
+use crate::ancestry::{self, Ancestry};
 use crate::replicas::{ReplicaRecord, Storage};
 use crate::work::blocking;
 
@@ -29,6 +30,8 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the log may lack entries that the replica has already applied.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_READS_PER_STEP: usize = 16;
+/// Before this format, another node may continue the folder that has the number of the generation.
+const BRANCH_FORMAT: u32 = 19;
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// The replica to back up, and its destination.
@@ -61,7 +64,8 @@ struct Chain {
 
 pub struct Uploader {
     source: Source,
-    /// The folder of the shard's generation.
+    /// The number of the folder for this history, and that folder.
+    branch: u64,
     folder: Repository,
     spool: Spool,
     external: Option<Box<dyn ExternalUploader>>,
@@ -78,25 +82,49 @@ pub struct Uploader {
 }
 
 impl Uploader {
-    /// Continues the chain in the target, if it is intact.
+    /// Continues the chain in the target, if it is intact and a part of the store's history.
     pub async fn open(source: Source) -> Result<Self, Failure> {
         // Before the listing, because the previous uploader may still be finishing its work.
         let round = Round::begin(&source.shard, true).await?;
         let ReplicaRecord { database, shard, generation, group, .. } = source.record.clone();
-        let folder = source.folder.folder(&index::shard_folder(shard));
-        let folder = folder.folder(&index::generation_folder(generation));
-        let mut listed = list_shard(&source.folder, shard).await?;
-        let files = listed.generations.remove(&generation).unwrap_or_default();
-        let (mut chain, mut end) = (None, None);
-        if let Some((found, marker)) = files.newest_chain().zip(files.markers.last()) {
-            let marker = Marker::of(marker);
-            end = marker.read(&folder).await?;
-            chain = end.map(|_| Chain {
-                base: Base { bytes: found.base.bytes, taken_ms: found.base.last_ms },
-                weight: found.entries.iter().map(|file| index::weight(file.bytes)).sum(),
-                marker: Some(marker),
-            });
+        let shard_folder = source.folder.folder(&index::shard_folder(shard));
+        let folder_of = |branch| shard_folder.folder(&index::generation_folder(branch));
+        let newest = list_shard(&source.folder, shard).await?.generations.pop_last();
+        let (newest, files) = newest.unwrap_or_default();
+        let mut end = match files.markers.last() {
+            Some(marker) => Marker::of(marker).read(&folder_of(newest)).await?,
+            None => None,
+        };
+        let ancestry = match end {
+            Some(end) => ancestry::of(end, &source.shard).await.map_err(|error| {
+                Failure::new(Code::NoQuorum, "the newest commit cannot be confirmed").because(error)
+            })?,
+            None => Ancestry::Unknown,
+        };
+        if ancestry == Ancestry::Diverged {
+            source.storage.host.report_diverged_backup(&database);
         }
+        // Sequence numbers are unique only within one history. The target supplies the number of
+        // the next one, because everything in the cluster can be reverted.
+        let is_same = ancestry == Ancestry::Own || files.files().next().is_none();
+        let branch = match source.storage.host.control.state().format >= BRANCH_FORMAT {
+            true => generation.max(newest + u64::from(!is_same)),
+            false => generation,
+        };
+        if branch != newest {
+            Round::begin(&source.shard, true).await?;
+        }
+        let found = files
+            .newest_chain()
+            .zip(files.markers.last())
+            .filter(|_| branch == newest && ancestry != Ancestry::Diverged);
+        let chain = found.map(|(found, marker)| Chain {
+            base: Base { bytes: found.base.bytes, taken_ms: found.base.last_ms },
+            weight: found.entries.iter().map(|file| index::weight(file.bytes)).sum(),
+            marker: Some(Marker::of(marker)),
+        });
+        end.take_if(|_| chain.is_none());
+        let folder = folder_of(branch);
         let cluster = source.storage.host.control.state().cluster.id;
         let id = ArchiveId::of(&format!("{cluster:?} {group} {shard}"));
         let external = source.external.as_ref().map(|external| {
@@ -106,6 +134,7 @@ impl Uploader {
         Ok(Self {
             spool: Spool::new(source.storage.spool_dir().await?, id, end).await?,
             source,
+            branch,
             folder,
             external,
             chain,
@@ -242,7 +271,12 @@ impl Uploader {
             }
             reporter.complete(complete_ms, chain.marker.map_or(complete_ms, |it| it.complete_ms));
             let uploaded = Marker { sequence, complete_ms };
-            self.retention.start_if_due(&self.source, uploaded, self.external.as_deref());
+            self.retention.start_if_due(
+                &self.source,
+                self.branch,
+                uploaded,
+                self.external.as_deref(),
+            );
         }
         let problem = self.base_failure.clone().or_else(|| self.retention.failure.clone());
         if let Some(problem) = problem.or_else(|| self.external.as_ref()?.warning()) {

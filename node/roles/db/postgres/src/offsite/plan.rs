@@ -119,6 +119,13 @@ impl Chain {
         };
         (base.start < position && position <= primary.position).then_some(position)
     }
+
+    /// The uploaded WAL that ends at a position.
+    pub fn piece_before(&self, position: u64) -> Option<Piece> {
+        let mut pieces = self.history_of(u32::MAX).into_iter();
+        let last = pieces.rfind(|it| it.range.start < position && position <= it.range.end)?;
+        Some(Piece { range: last.range.start..position, ..last })
+    }
 }
 
 /// The restorable periods, the oldest first.

@@ -173,7 +173,7 @@ async fn download_wal(
         .await
 }
 
-fn decode(Piece { chunk, range }: &Piece, compressed: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn decode(Piece { chunk, range }: &Piece, compressed: &[u8]) -> Option<Vec<u8>> {
     let length = (chunk.end.position - chunk.start) as usize;
     let mut bytes =
         zstd::bulk::decompress(compressed, length).ok().filter(|it| it.len() == length)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rung_repository::Repository;
+use rung_repository::{Repository, RepositoryError};
 use rung_runtime::Task;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
@@ -13,9 +13,10 @@ use tokio::time::{Instant, sleep_until};
 use super::base::{self, Archive};
 use super::cut::{self, Uploaded};
 use super::layout::{Base, ChainId, Chunk, Point, segment_start};
+use super::restore::decode;
 use super::retention::{BaseAge, expired};
 use super::source::Source;
-use super::{CONCURRENCY, OffsiteError, list_chains};
+use super::{CONCURRENCY, OffsiteError, blocking, list_chains};
 use crate::home::Home;
 use crate::lease::Lease;
 use crate::timelines::SEGMENT;
@@ -56,6 +57,8 @@ pub struct UploadStatus {
     /// WAL that has not been uploaded, before compression.
     pub pending_bytes: u64,
     pub problem: Option<String>,
+    /// How often the target's chain had WAL that the database lacks, so that a new one began.
+    pub divergences: u32,
     /// `None` before the first base backup, and after a failed round.
     pub uploaded: Option<Uploaded>,
 }
@@ -140,7 +143,11 @@ impl Uploader {
         source.confirm(point, &options.lease).await?;
         let head = match current {
             Some(head) => head,
-            None => current.insert(Head::open(options, source, point).await?),
+            None => {
+                let (head, has_diverged) = Head::open(options, source, point).await?;
+                status.send_modify(|status| status.divergences += u32::from(has_diverged));
+                current.insert(head)
+            }
         };
         if options.repairs.borrow_and_update().has_changed() {
             tracing::warn!(role = "db", "the backup is damaged; starting a new one");
@@ -213,21 +220,42 @@ impl Head {
         }
     }
 
-    /// Continues the target's newest chain if possible.
+    /// Continues the target's newest chain if possible. Also returns whether that chain has WAL
+    /// that is not in the primary's history.
     async fn open(
         options: &UploadOptions,
-        source: &Source,
+        source: &mut Source,
         point: Point,
-    ) -> Result<Self, OffsiteError> {
+    ) -> Result<(Self, bool), OffsiteError> {
         let newest = list_chains(&options.folder).await?.pop();
         let mut head = Self::after(newest.as_ref().map(|chain| chain.id), options, point);
-        if let Some(chain) = newest.filter(|chain| chain.id.generation == options.generation)
-            && let Some(position) = chain.resume_at(point, &source.forks)
-        {
+        let Some(chain) = newest.filter(|chain| chain.id.generation == options.generation) else {
+            return Ok((head, false));
+        };
+        let Some(position) = chain.resume_at(point, &source.forks) else {
+            let is_ahead =
+                |end: Point| end.timeline > point.timeline || end.position > point.position;
+            // A successor may have uploaded that WAL, if this primary has been deposed meanwhile.
+            source.confirm(point, &options.lease).await?;
+            return Ok((head, chain.points().any(is_ahead)));
+        };
+        // After a revert to a snapshot, timelines and positions repeat with other contents.
+        let Some(piece) = chain.piece_before(position) else { return Ok((head, false)) };
+        let uploaded = match options.folder.get(&chain.id.chunk(piece.chunk), 2 * SEGMENT).await {
+            Err(RepositoryError::Damaged { .. }) => return Ok((head, false)),
+            uploaded => uploaded?,
+        };
+        let own = match source.read(piece.range.clone()).await {
+            Err(OffsiteError::WalRemoved | OffsiteError::WalDamaged) => return Ok((head, false)),
+            own => own?,
+        };
+        let compare = move || Ok(decode(&piece, &uploaded) == Some(zstd::decode_all(&own[..])?));
+        let is_own = blocking(compare).await?;
+        if is_own {
             (head.id, head.position, head.base) = (chain.id, position, BaseAge::of(&chain));
             head.point_ms = chain.points().map(|point| point.ms).max().unwrap_or_default();
         }
-        Ok(head)
+        Ok((head, !is_own))
     }
 
     /// Uploads the WAL up to a confirmed point.
