@@ -11,7 +11,7 @@ use rung_proto::{Code, Failure, InstanceId};
 type Doors = Box<dyn Fn(InstanceId) -> Option<SocketAddr> + Send + Sync>;
 
 /// Records that an instance on this node has responded to a request.
-type NoteResponse = Box<dyn Fn(InstanceId) + Send + Sync>;
+type NoteResponse = Box<dyn Fn(InstanceId, bool) + Send + Sync>;
 
 /// Stops deliveries of jobs to a process.
 type StopDeliveries = Box<dyn Fn(InstanceId) + Send + Sync>;
@@ -62,14 +62,15 @@ impl Offers {
     }
 
     /// Registers the receiver of [`Self::note_response`]. Only the first call counts.
-    pub fn on_response(&self, note: impl Fn(InstanceId) + Send + Sync + 'static) {
+    pub fn on_response(&self, note: impl Fn(InstanceId, bool) + Send + Sync + 'static) {
         let _ = self.note_response.set(Box::new(note));
     }
 
-    /// Reports that an instance on this node has responded, which excuses a slow health check.
-    pub fn note_response(&self, id: InstanceId) {
+    /// Reports that an instance on this node has responded, or else is working on a request. Both
+    /// excuse a slow health check.
+    pub fn note_response(&self, id: InstanceId, has_responded: bool) {
         if let Some(note) = self.note_response.get() {
-            note(id);
+            note(id, has_responded);
         }
     }
 

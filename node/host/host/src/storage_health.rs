@@ -84,6 +84,13 @@ impl Host {
         self.storage_health.report(self.id, &format!("damage/{store}"), finding, lifetime);
     }
 
+    /// Reports that a store's backup or archive has writes which the store lacks.
+    pub fn report_diverged_backup(&self, store: &str) {
+        let finding = reports::diverged_backup(store);
+        tracing::warn!("{}", finding.message);
+        self.storage_health.report(self.id, &format!("backup/{store}"), finding, RETENTION);
+    }
+
     /// The report of a node that is down does not expire, because it explains why.
     fn publish_storage_faults(&self) {
         let members = self.membership.view();

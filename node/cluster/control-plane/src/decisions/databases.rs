@@ -12,6 +12,7 @@ use rung_proto::{GroupId, NodeId, Role};
 
 use crate::queries::databases::{SETTLED_MS, copies};
 use crate::queries::roles;
+use crate::queries::storage::is_on_probation;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::rules::rules;
@@ -136,7 +137,12 @@ impl<'a> Founders<'a> {
                 led.filter_map(|it| Some(stores.get(&it.database)?.kind.role())).collect();
             let pending = self.pending.iter().filter(|it| **it == (role, *node)).count();
             let of_role = roles.iter().filter(|it| **it == role).count() + pending;
-            (of_role, roles.len(), self.state.nodes.get(node).map(|record| record.joined))
+            (
+                is_on_probation(*node, self.view),
+                of_role,
+                roles.len(),
+                self.state.nodes.get(node).map(|record| record.joined),
+            )
         })?;
         self.pending.push((role, founder));
         Some(founder)
@@ -164,7 +170,7 @@ impl<'a> Witnesses<'a> {
         Self { state, view, candidates, data_centers, counts }
     }
 
-    /// A witness stays unless it is lost, or a data center without a replica could have it.
+    /// A witness stays unless it is lost and can be replaced, or a data center without a replica could have it.
     pub fn choose(&mut self, shard: &ShardRecord, role: Role) -> Option<NodeId> {
         let replicas = copies(shard, self.state);
         let staying = replicas.difference(&shard.placement.leaving);
@@ -187,7 +193,15 @@ impl<'a> Witnesses<'a> {
             return present.map(|node| node.id);
         }
         let others = self.candidates.iter().filter(|node| !replicas.contains(&node.id));
-        let best = others.min_by_key(|node| (!is_best(node), self.counts.get(&node.id)))?.id;
+        let Some(best) = others.min_by_key(|node| (!is_best(node), self.counts.get(&node.id)))
+        else {
+            // An absent voter keeps its vote until another node can take it.
+            let voters = self.view.primary(shard.group).into_iter().flat_map(|it| &it.1.voters);
+            let mut absent = shard.witness.iter().chain(voters).filter_map(|node| nodes.get(node));
+            let may_vote = |it: &&NodeRecord| !it.draining && !replicas.contains(&it.id);
+            return absent.find(|it| may_vote(it) && !self.view.is_up(it.id)).map(|it| it.id);
+        };
+        let best = best.id;
         *self.counts.entry(best).or_default() += 1;
         Some(best)
     }

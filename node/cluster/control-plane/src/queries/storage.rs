@@ -12,6 +12,15 @@ use crate::state::{ShardRecord, State};
 /// The cluster format of disk heartbeats, page checksums and the repair of logs in place.
 pub const FORMAT: u32 = 18;
 
+/// The kind of fault that a node reports for some time after its disk has stalled.
+pub const PROBATION: &str = "probation";
+
+/// Such a node serves and votes, but gets no work that another node can take.
+pub fn is_on_probation(node: NodeId, view: &View) -> bool {
+    let mut faults = view.soft.get(&node).into_iter().flat_map(|soft| &soft.storage_faults);
+    faults.any(|fault| fault.node == node && fault.kind == PROBATION)
+}
+
 /// Each fault once, although several nodes may report it.
 pub fn faults<'a>(state: &State, view: &'a View) -> Vec<&'a StorageFault> {
     let reports = view.soft.iter().filter(|(node, _)| view.is_up(**node));

@@ -117,6 +117,7 @@ impl Checker {
             for (_, shard) in shards(&state) {
                 if let Some(group) = groups.get(&shard.group) {
                     world.check_move(&state, shard, group);
+                    world.check_votes(shard, group);
                 }
             }
         }
@@ -275,6 +276,29 @@ impl World {
                 "a reboot causes a copy: {name} from {old:?} to {new:?}"
             );
         }
+    }
+
+    /// Invariant 3: a group does not shrink by dropping a voter that is merely absent.
+    fn check_votes(&self, shard: &ShardRecord, before: &Group) {
+        let state = self.state();
+        let Some((store, _)) = shards(state).find(|(_, it)| it.group == shard.group) else {
+            return;
+        };
+        let (after, role) = (&self.groups[&shard.group].voters, store.kind.role());
+        let may_stay = |node: &NodeId| {
+            let record = state.nodes.get(node);
+            record.is_some_and(|it| !it.draining && it.pins.get(&role) != Some(&Pin::Exclude))
+        };
+        // Two replicas have a witness.
+        let wanted = state.replica_count(store) | usize::from(state.replica_count(store) == 2);
+        let is_wanted = before.voters.len() <= wanted && before.voters.iter().all(may_stay);
+        let has_dropped = before.voters.difference(after).any(|node| !self.answers(*node));
+        assert!(
+            !(is_wanted && has_dropped && after.len() < before.voters.len()),
+            "an absent voter was dropped: {} from {:?} to {after:?}",
+            store.name,
+            before.voters
+        );
     }
 
     /// Invariant 6, for errors.

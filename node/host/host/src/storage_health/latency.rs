@@ -15,8 +15,10 @@ const SLOW_SYNC: Duration = Duration::from_millis(250);
 const SLOW_PERIOD: Duration = Duration::from_secs(10);
 /// How much faster the peers must be.
 const PEER_FACTOR: u32 = 10;
-/// How long the disk must be healthy before the node returns. It quadruples with each relapse.
-const PROBATION: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
+/// How long the disk must be healthy before the node returns.
+const RECOVERY: Duration = Duration::from_secs(5);
+/// How long it must be healthy before it gets primaries again. This quadruples with each relapse.
+const PROBATION: (Duration, Duration) = (RECOVERY, Duration::from_secs(600));
 
 /// A peer's response to a symptom.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -36,6 +38,7 @@ pub(super) struct Latency {
     /// It halves in about 17 s.
     pub peak: Duration,
     probation: Duration,
+    probation_left: Option<Duration>,
     pub is_isolated: bool,
 }
 
@@ -51,10 +54,19 @@ impl Latency {
             true => (self.slow_for + SAMPLE, Duration::ZERO),
             false => (Duration::ZERO, self.healthy_for + SAMPLE),
         };
-        self.is_isolated &= self.healthy_for < self.probation;
+        self.is_isolated &= self.healthy_for < RECOVERY;
+        if current < SLOW_SYNC {
+            self.probation_left = self.probation_left.and_then(|left| left.checked_sub(SAMPLE));
+        }
         if self.healthy_for > PROBATION.1 {
             self.probation = Duration::ZERO;
         }
+    }
+
+    /// The rest of the probation of a node that has returned.
+    pub fn probation(&self) -> Option<Duration> {
+        let left = self.probation_left.filter(|_| !self.is_isolated)?;
+        (!left.is_zero()).then_some(left)
     }
 
     /// `allowance` is the delay that a lack of CPU time explains.
@@ -64,7 +76,7 @@ impl Latency {
         } else if self.slow_for >= SLOW_PERIOD && self.last_sync >= SLOW_SYNC + allowance {
             Some(Symptom::Slow(self.last_sync))
         } else {
-            self.is_isolated.then_some(Symptom::Recovering(self.probation))
+            self.is_isolated.then_some(Symptom::Recovering(RECOVERY))
         }
     }
 
@@ -81,6 +93,7 @@ impl Latency {
         {
             self.is_isolated = true;
             self.probation = (self.probation * 4).clamp(PROBATION.0, PROBATION.1);
+            self.probation_left = Some(self.probation);
         }
     }
 }
@@ -126,11 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn each_relapse_delays_the_return_unless_the_node_is_needed() {
+    fn each_relapse_extends_the_probation_but_not_the_isolation() {
         let mut disk = Latency::default();
         for probation in [5, 20, 80, 320, 600, 600] {
             until_change(&mut disk, None, &[FAST, FAST]).unwrap();
-            assert_eq!(until_change(&mut disk, Some(1), &[FAST, FAST]), Some(probation));
+            assert_eq!(until_change(&mut disk, Some(1), &[FAST, FAST]), Some(5));
+            assert_eq!(disk.probation().map_or(0, |left| left.as_secs()), probation - 5);
         }
         until_change(&mut disk, None, &[FAST, FAST]).unwrap();
         let needed = Comparison { is_needed: true, ..FAST };

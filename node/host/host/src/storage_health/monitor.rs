@@ -145,6 +145,15 @@ impl Monitor {
         let (count, micros) = std::mem::replace(&mut self.syncs, (stats.count(), stats.sum_micros));
         let mean = (self.syncs.1 - micros).checked_div(self.syncs.0 - count);
         self.latency.sample(mean.map(Duration::from_micros), self.is_syncing);
+        if let Some(left) = self.latency.probation() {
+            let (host, kind) = (&self.host, rung_control_plane::storage::PROBATION);
+            host.storage_health.report(
+                host.id,
+                kind,
+                reports::probation(host.name(), left),
+                SAMPLE * 4,
+            );
+        }
         self.apply_isolation();
         self.samples += 1;
         if state.format >= FORMAT && state.nodes.len() > 1 {

@@ -11,6 +11,7 @@ use crate::decisions::placement;
 use crate::queries::databases::{postgres, voter_count};
 use crate::queries::lifecycle::ReplicaState;
 use crate::queries::links::CutLinks;
+use crate::queries::storage::is_on_probation;
 use crate::queries::view::View;
 use crate::queries::{roles, upgrade};
 use crate::state::command::{Command, DatabaseCommand};
@@ -463,6 +464,7 @@ impl<'a, 'c> Pool<'a, 'c> {
         self.is_requested
             || state.may_rebalance()
                 && view.is_since(to, DELAY_MS)
+                && !is_on_probation(to, view)
                 && (has_lasted || reason == Reason::Handover)
     }
 

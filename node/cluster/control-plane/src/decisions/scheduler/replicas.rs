@@ -8,6 +8,7 @@ use rung_proto::NodeId;
 use super::model::{Cluster, Pool, Reason, Shard};
 use crate::queries::databases::{MAX_VOTERS, copies, postgres};
 use crate::queries::roles::is_lost;
+use crate::queries::storage::is_on_probation;
 use crate::state::rules::{FULL, ROOMY};
 use crate::state::{Pin, ReplicaSet};
 
@@ -19,7 +20,7 @@ enum Claim {
     Pool,
     /// PostgreSQL has no witness, so it uses other nodes where the pool has too few.
     Outside,
-    /// A lost PostgreSQL replica remains a member until it can be replaced.
+    /// A lost replica keeps its vote and its data until it can be replaced.
     Lost,
 }
 
@@ -175,7 +176,9 @@ impl Pool<'_, '_> {
         if wanted.is_empty() || is_blocked {
             return set;
         }
-        let is_replaced = wanted.iter().all(|node| shard.is_ready(*node));
+        let is_replaced = wanted
+            .iter()
+            .all(|node| shard.is_ready(*node) || !shard.is_postgres() && self.is_lost(*node));
         // A member of the pool that is down, but not lost yet, replaces no replica.
         let is_short = !shard.is_postgres()
             && wanted.len() < self.wanted_count(shard)
@@ -232,9 +235,9 @@ impl Pool<'_, '_> {
             true if shard.set.primary == Some(id) => Some(Claim::PinnedPrimary),
             true if shard.set.pinned.contains(&id) => Some(Claim::Pinned),
             true => Some(Claim::Pool),
-            false if !shard.is_postgres() || self.is_unwanted(id) => None,
+            false if self.is_unwanted(id) => None,
             false if self.is_lost(id) => shard.is_member(id).then_some(Claim::Lost),
-            false => Some(Claim::Outside),
+            false => shard.is_postgres().then_some(Claim::Outside),
         }
     }
 
@@ -259,7 +262,15 @@ impl Pool<'_, '_> {
             let units = |load: f64| (load / f64::from(4 << 20)).round() as u64;
             let load = units(share.load + share.cost(shard.bytes));
             let space = (node.free_share(shard.bytes) < ROOMY, load);
-            let rank = (present, space, !share.is_member, units(node.load()), node.record.joined);
+            let is_shaky = is_on_probation(id, self.cluster.view);
+            let rank = (
+                present,
+                is_shaky,
+                space,
+                !share.is_member,
+                units(node.load()),
+                node.record.joined,
+            );
             Some((claim, node.dc, rank, id))
         };
         let mut candidates: Vec<_> = (0..self.shares.len()).filter_map(candidate).collect();
@@ -276,6 +287,11 @@ impl Pool<'_, '_> {
                 used[dc] += 1;
                 chosen.push(id);
             }
+        }
+        // If the others have been drained or removed, lost replicas would block the quorum.
+        let lost = chosen.iter().filter(|id| self.is_lost(**id)).count();
+        if !shard.is_postgres() && lost * 2 >= chosen.len() {
+            chosen.retain(|id| !self.is_lost(*id));
         }
         // Every PostgreSQL replica votes, and an even number tolerates no more failures.
         let is_growing = chosen.len() > set.staying().count();
