@@ -56,7 +56,7 @@ pub enum DbCommand {
         #[command(flatten)]
         setting: ArchiveArguments,
     },
-    /// Compare all replicas page by page; exit 1 if any is corrupt
+    /// Compare all replicas page by page; exit 1 if any is corrupt or was not compared
     #[command(
         after_help = "Scrubs also run automatically once a day, at 4 MiB/s. A corrupt replica stops\n\
         serving and is rebuilt from the others. If the primary is corrupt, another\n\

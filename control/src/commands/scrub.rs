@@ -55,7 +55,8 @@ pub async fn run(
     if let Some(problem) = &ended.problem {
         screen.note(problem);
     }
-    let is_whole = ended.damage.is_empty() && ended.pages_done == ended.pages;
+    let is_whole =
+        ended.damage.is_empty() && ended.problem.is_none() && ended.pages_done == ended.pages;
     Ok(if is_whole { Exit::Done } else { Exit::Failed })
 }
 

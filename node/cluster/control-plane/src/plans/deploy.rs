@@ -30,6 +30,11 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         return Err(Failure::new(Code::Precondition, format!("{app} is being removed"))
             .next("try again when the removal has finished"));
     }
+    if existing.is_some_and(|app| app.restoring) {
+        return Err(Failure::new(Code::Precondition, format!("{app} is stopped by a restore"))
+            .because("a release would not start until the restore has finished")
+            .next(format!("if it has failed, repeat it, or run `ctl backup resume {app}`")));
+    }
     refuse_covered_domains(&app, manifest, state)?;
     crate::queries::services::check_callers(manifest, state)?;
     crate::plans::previews::check(manifest, state)?;
