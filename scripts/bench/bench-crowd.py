@@ -2,12 +2,13 @@
 """Offers more requests than a site can serve, through two load balancers with default settings.
 
     scripts/bench/bench-crowd.py crowd [--plot docs/crowd.svg]   3 and 10 times the capacity
+    scripts/bench/bench-crowd.py visits                          whole visits of five requests
     scripts/bench/bench-crowd.py autoscale                       a tenfold crowd, with workers
     scripts/bench/bench-crowd.py normal                          70% load, and 2,000 long polls
 
 `crowd` runs nginx and HAProxy at the same time, each with instances of its own. It needs root and
-Debian's gunicorn, puma, nodejs, php-fpm, python3-pika, nginx and haproxy. It exits with 1 if Rung
-misses a target.
+Debian's gunicorn, puma, nodejs, php-fpm, python3-fastapi, python3-uvicorn, python3-pika, nginx and
+haproxy. It exits with 1 if Rung misses a target.
 """
 
 import argparse
@@ -21,10 +22,22 @@ from pathlib import Path
 
 from crowd_servers import PROXY_PORTS, SERVERS, peer
 from harness import Cluster, cluster, wait_for
-from open_loop import Site, Visit, arrivals, goodput, offer, p95, visit
+from open_loop import (
+    REQUESTS_PER_VISIT,
+    Site,
+    Visit,
+    arrivals,
+    goodput,
+    offer,
+    p95,
+    visit,
+    whole_visit,
+)
 
 # The seconds before, during and after the crowd, and the load outside it.
-BEFORE, DURING, AFTER, USUAL_LOAD = 10, 40, 15, 0.3
+BEFORE, DURING, AFTER, USUAL_LOAD = 10, 90, 15, 0.3
+# The results count from this second of the crowd on.
+SETTLED = 30
 COLORS = {"nginx": "#c0392b", "HAProxy": "#b26a00", "Rung": "#0b6e4f"}
 SHOP = """import os, time, pika
 channel = None
@@ -105,28 +118,41 @@ def crowd(rung: Cluster, name: str, factor: int, peers: list[str], plots: Plots)
         results = asyncio.run(offer_all([(site, requests) for site in sites.values()]))
     restarts, is_met = remove(rung, app), True
     for proxy, visits in zip(sites, results, strict=True):
-        share = goodput(visits, BEFORE + 10, end) / server.capacity
+        share = goodput(visits, BEFORE + SETTLED, end) / server.capacity
         served = [it for it in visits if it.status == 200]
         before, after = p95(visits, 0, BEFORE - 1), p95(visits, end + 5, end + AFTER)
-        during = sorted(it.took for it in served if BEFORE + 10 <= it.at < end)
+        during = sorted(it.took for it in served if BEFORE + SETTLED <= it.at < end)
         median = f"{during[len(during) // 2]:.2f} s" if during else "-"
         print(
-            f"{name:9}{factor:3}x {proxy:8} goodput {share:4.0%}, median latency {median:7}; "
+            f"{name:10}{factor:3}x {proxy:8} goodput {share:4.0%}, median latency {median:7}; "
             f"p95 {before:.2f} s before, {after:.2f} s from 5 s after"
             + (f"; {restarts} restarts" if proxy == "Rung" else ""),
             flush=True,
         )
         line = [goodput(visits, at, at + 5) / server.capacity for at in range(0, end + AFTER, 5)]
         plots.setdefault(f"{name}, {factor} times", {})[proxy] = line
-        is_met &= proxy != "Rung" or (share >= 0.9 and after <= 2 * before and restarts == 0)
+        is_met &= proxy != "Rung" or (share >= server.target and after <= 2 * before and restarts == 0)
     return is_met
+
+
+def visits(rung: Cluster, name: str, factor: int) -> bool:
+    server, app, end = SERVERS[name], f"{name}{factor}", BEFORE + DURING
+    possible = server.capacity / REQUESTS_PER_VISIT
+    times = arrivals([(BEFORE, USUAL_LOAD * possible), (DURING, factor * possible)])
+    requests = [(at, f"/?ms={server.page_ms}") for at in times]
+    results = asyncio.run(offer(deploy(rung, name, app), requests, whole_visit))
+    remove(rung, app)
+    share = goodput(results, BEFORE + SETTLED, end) / possible
+    print(f"{name:10}{factor:3}x {share:4.0%} of the possible visits complete", flush=True)
+    return share >= 0.7
 
 
 def plot(plots: Plots) -> str:
     load = f"The crowd (gray) lasts {DURING} s; outside it, the load is {USUAL_LOAD:.0%}."
+    scale = 195 / (BEFORE + DURING + AFTER)
     svg = [
-        '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 976 380" font-family="sans-serif">',
-        '<rect width="976" height="380" rx="6" fill="#fff"/><g font-size="12" fill="#222">',
+        '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1440 380" font-family="sans-serif">',
+        '<rect width="1440" height="380" rx="6" fill="#fff"/><g font-size="12" fill="#222">',
         f'<text x="12" y="22">Pages served, as a share of capacity. {load}</text>',
     ]
     for index, (proxy, color) in enumerate(COLORS.items()):
@@ -134,7 +160,7 @@ def plot(plots: Plots) -> str:
     for index, (title, lines) in enumerate(plots.items()):
         left, bottom = 48 + index // 2 * 232, 190 + index % 2 * 170
         svg.append(f'<text x="{left}" y="{bottom - 136}">{title}</text>')
-        gray = f'x="{left + 3 * BEFORE}" y="{bottom - 128}" width="{3 * DURING}" height="128"'
+        gray = f'x="{left + scale * BEFORE:.0f}" y="{bottom - 128}" width="{scale * DURING:.0f}" height="128"'
         svg.append(f'<rect {gray} fill="#eee"/>')
         for percent in (0, 100):
             y = bottom - 1.2 * percent
@@ -142,7 +168,7 @@ def plot(plots: Plots) -> str:
             svg.append(f'<text x="{left - 4}" y="{y + 4}" text-anchor="end">{percent}%</text>')
         for proxy in (it for it in COLORS if it in lines):
             shares = enumerate(lines[proxy])
-            points = " ".join(f"{left + 7 + 15 * x},{bottom - 120 * y:.0f}" for x, y in shares)
+            points = " ".join(f"{left + scale * (5 * x + 2.5):.0f},{bottom - 120 * y:.0f}" for x, y in shares)
             style = f'fill="none" stroke="{COLORS[proxy]}" stroke-width="2"'
             svg.append(f'<polyline points="{points}" {style}/>')
     return "\n".join([*svg, "</g></svg>\n"])
@@ -190,7 +216,7 @@ def normal(rung: Cluster, names: list[str]) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("scenario", choices=["crowd", "autoscale", "normal"])
+    parser.add_argument("scenario", choices=["crowd", "visits", "autoscale", "normal"])
     parser.add_argument("--binaries", type=Path, default=Path("target/release"))
     parser.add_argument("--servers", nargs="+", choices=SERVERS, default=list(SERVERS))
     parser.add_argument("--factors", nargs="+", type=int, default=[3, 10])
@@ -202,8 +228,10 @@ def main() -> None:
     plots: Plots = {}
     with cluster(options.binaries, nodes=3) as rung:
         rung.ctl("scale", "lb", "2")
-        if options.scenario == "crowd":
-            runs = [(name, factor) for name in options.servers for factor in options.factors]
+        runs = [(name, factor) for name in options.servers for factor in options.factors]
+        if options.scenario == "visits":
+            results = [visits(rung, name, factor) for name, factor in runs]
+        elif options.scenario == "crowd":
             results = [crowd(rung, name, factor, options.peers, plots) for name, factor in runs]
         else:
             is_normal = options.scenario == "normal"

@@ -19,6 +19,8 @@ class Server:
     command: str
     file: str
     source: str
+    # The share of its capacity that it must keep in a crowd.
+    target: float = 0.95
 
     @property
     def capacity(self) -> float:
@@ -52,12 +54,33 @@ require("http").createServer((request, response) => {
   response.end("ok");
 }).listen(process.env.PORT, process.env.HOST);
 """
+# These two accept every request at once, and wait inside for one of four connections.
+NODE_POOL = """const waiters = [];
+let free = 4;
+require("http").createServer(async (request, response) => {
+  if (free-- <= 0) await new Promise((resolve) => waiters.push(resolve));
+  await new Promise((resolve) => setTimeout(resolve, Number(request.url.split("=")[1] ?? 0)));
+  free++;
+  waiters.shift()?.();
+  response.end("ok");
+}).listen(process.env.PORT, process.env.HOST);
+"""
+FASTAPI = """import fastapi, threading, time
+app, pool = fastapi.FastAPI(), threading.Semaphore(4)
+@app.get("/")
+def page(ms: int = 0):
+    with pool:
+        time.sleep(ms / 1000)
+"""
+UVICORN = "exec /usr/bin/python3 -m uvicorn app:app --no-access-log --host $HOST --port $PORT"
 PHP = "<?php usleep(1000 * ($_GET['ms'] ?? 0)); echo 'ok';\n"
 SERVERS = {
     "gunicorn": Server(1, 100, "exec gunicorn -b $HOST:$PORT app", "app.py", GUNICORN),
     "puma": Server(5, 500, "exec puma -e production -b tcp://$HOST:$PORT", "config.ru", PUMA),
     "node": Server(1, 100, "exec node app.js", "app.js", NODE),
     "php": Server(8, 800, "", "index.php", PHP),
+    "node-pool": Server(4, 400, "exec node app.js", "app.js", NODE_POOL, 0.85),
+    "fastapi": Server(4, 400, UVICORN, "app.py", FASTAPI, 0.85),
 }
 
 

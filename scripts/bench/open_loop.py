@@ -4,10 +4,11 @@ import asyncio
 import random
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 
 TIMEOUT_SECONDS = 10
+REQUESTS_PER_VISIT = 5
 # A generator that falls further behind no longer offers the stated load.
 MAX_LAG_SECONDS = 2
 
@@ -39,9 +40,10 @@ def arrivals(phases: Iterable[tuple[float, float]], seed: int = 1) -> list[float
     return times
 
 
-async def visit(site: Site, number: int, at: float, path: str) -> Visit:
+async def visit(site: Site, number: int, at: float, path: str, addresses: int = 199) -> Visit:
     start, status, writer = time.monotonic(), 0, None
-    host, source = site.hosts[number % len(site.hosts)], (f"127.1.0.{1 + number % 199}", 0)
+    host, address = site.hosts[number % len(site.hosts)], number % addresses
+    source = (f"127.1.{address // 250}.{1 + address % 250}", 0)
     request = f"GET {path} HTTP/1.1\r\nHost: {site.name}\r\nConnection: close\r\n\r\n"
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):
@@ -56,7 +58,11 @@ async def visit(site: Site, number: int, at: float, path: str) -> Visit:
     return Visit(at, time.monotonic() - start, status)
 
 
-async def offer(site: Site, requests: Iterable[tuple[float, str]]) -> list[Visit]:
+async def offer(
+    site: Site,
+    requests: Iterable[tuple[float, str]],
+    send: Callable[[Site, int, float, str], Coroutine[None, None, Visit]] = visit,
+) -> list[Visit]:
     """Sends each path at its time, in seconds from now."""
     start, visits = time.monotonic(), []
     for number, (at, path) in enumerate(requests):
@@ -65,8 +71,19 @@ async def offer(site: Site, requests: Iterable[tuple[float, str]]) -> list[Visit
             sys.exit("the visitors are late, because this machine is too busy")
         if lag < 0:
             await asyncio.sleep(-lag)
-        visits.append(asyncio.create_task(visit(site, number, at, path)))
+        visits.append(asyncio.create_task(send(site, number, at, path)))
     return list(await asyncio.gather(*visits))
+
+
+async def whole_visit(site: Site, number: int, at: float, path: str) -> Visit:
+    """A page, three calls at once, and one more after a second, all from an address of its own."""
+    start = time.monotonic()
+    for calls, pause in ((1, 0), (3, 0), (1, 1)):
+        await asyncio.sleep(pause)
+        requests = (visit(site, number, at, path, addresses=60_000) for _ in range(calls))
+        if any(it.status != 200 for it in await asyncio.gather(*requests)):
+            return Visit(at, time.monotonic() - start, 0)
+    return Visit(at, time.monotonic() - start, 200)
 
 
 def goodput(visits: list[Visit], start: float, end: float) -> float:

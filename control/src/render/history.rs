@@ -192,7 +192,7 @@ pub fn has_traffic(app: &App) -> bool {
 }
 
 fn error_ratio(traffic: &Traffic) -> Option<f64> {
-    (traffic.requests > 0).then(|| traffic.errors as f64 / traffic.requests as f64)
+    (traffic.requests > 0).then(|| traffic.failures() as f64 / traffic.requests as f64)
 }
 
 /// The cells under [`TRAFFIC_HEADINGS`].

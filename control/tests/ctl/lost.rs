@@ -162,7 +162,11 @@ async fn the_refusal_of_an_upload_is_seen_although_it_comes_early() {
     let World { root, fake, server } = World::new().await;
     server.stop().await;
     let cases = [
-        (Limits { uploads: 0, ..Limits::default() }, 6, "code: overloaded"),
+        (
+            Limits { uploads: 0, upload_wait: std::time::Duration::ZERO, ..Limits::default() },
+            6,
+            "code: overloaded",
+        ),
         (Limits { bundle_bytes: 1000, ..Limits::default() }, 2, "code: invalid-bundle"),
     ];
     for (limits, code, said) in cases {

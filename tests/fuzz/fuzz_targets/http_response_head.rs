@@ -31,7 +31,13 @@ fuzz_target!(|input: &[u8]| {
 
 fn check(head: &ResponseHead, bytes: &[u8], method: Method) {
     assert_eq!(head.raw, bytes);
-    let (start, lines) = header_lines(bytes);
+    // A response may end its lines in LF alone.
+    let lines = bytes.split_inclusive(|byte| *byte == b'\n').map(|line| {
+        let line = line.strip_suffix(b"\n").expect("a whole line");
+        [line.strip_suffix(b"\r").unwrap_or(line), b"\r\n"].concat()
+    });
+    let strict = lines.collect::<Vec<_>>().concat();
+    let (start, lines) = header_lines(&strict);
     check_fields(&lines, &head.fields, &head.raw);
     assert!(start.starts_with(b"HTTP/1.0 ") || start.starts_with(b"HTTP/1.1 "), "{start:?}");
     let http10 = start[7] == b'0';

@@ -35,9 +35,13 @@ pub fn header_lines(head: &[u8]) -> (&[u8], Vec<Line<'_>>) {
 
 /// Both readings must have found the same fields.
 pub fn check_fields(lines: &[Line<'_>], fields: &[Field], raw: &[u8]) {
-    let found: Vec<Line<'_>> =
-        fields.iter().map(|field| (field.name.get(raw), field.value.get(raw))).collect();
-    assert_eq!(lines, found);
+    // The load balancer removes its own cookie.
+    let is_forwarded = |(name, value): &Line<'_>| {
+        !(name.eq_ignore_ascii_case(b"cookie") && value.starts_with(b"rung_visit="))
+    };
+    let found = fields.iter().map(|field| (field.name.get(raw), field.value.get(raw)));
+    let expected = Vec::from_iter(lines.iter().copied().filter(is_forwarded));
+    assert_eq!(expected, Vec::from_iter(found.filter(is_forwarded)));
 }
 
 /// The one length that the fields announce; panics when they announce two.
@@ -63,9 +67,9 @@ pub fn check_lengths(lines: &[Line<'_>]) -> Option<BodyLength> {
 
 /// The end of a head is found at the same place whatever the pieces it came in.
 pub fn check_split_scan(input: &[u8]) {
-    let whole = HeadScanner::default().find_end(input);
-    for step in [1, 2, 7] {
-        let mut scanner = HeadScanner::default();
+    let scanners = [HeadScanner::default(), HeadScanner::for_response()];
+    for (mut scanner, step) in scanners.into_iter().flat_map(|it| [(it, 1), (it, 2), (it, 7)]) {
+        let whole = { scanner }.find_end(input);
         let mut end = 0;
         let pieces = loop {
             end = (end + step).min(input.len());

@@ -66,8 +66,11 @@ fn with_clients(address: SocketAddr, clients: usize, path: &str, body: impl FnOn
     let is_stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = Stop(&is_stopped);
-        for _ in 0..clients {
-            scope.spawn(|| {
+        for number in 0..clients as u32 {
+            let is_stopped = &is_stopped;
+            scope.spawn(move || {
+                // Requests of one address that end together count as one client.
+                std::thread::sleep(Duration::from_millis(300) * number);
                 while !is_stopped.load(Relaxed) {
                     status(address, path);
                 }
@@ -86,7 +89,7 @@ fn routes(cluster: &Cluster, app: &str) -> TrafficTop {
 #[ignore = "long"]
 fn a_crowd_is_reported_and_restarts_nothing_but_a_hang_does() {
     let mut cluster = Cluster::builder().nodes(1).start();
-    deploy_shop(&mut cluster, "[cdn]");
+    deploy_shop(&mut cluster, "idle_timeout = '20s'\n[cdn]");
     let address = cluster.http("n1");
     assert_eq!(status(address, "/news"), 200);
     let restarts = || cluster.app("shop").web.instances[0].restarts;

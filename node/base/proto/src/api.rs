@@ -172,7 +172,7 @@ pub use queues::{
 };
 pub use redis::{RedisInfo, RedisUrl};
 pub use releases::{AppRelease, AppRun, ReleaseOutcome, ReleaseSource, ReleaseSummary};
-pub use routes::{COMPARED_REQUESTS, ClientTop, RouteOrder, RouteTop, TrafficTop};
+pub use routes::{ClientTop, RouteOrder, RouteTop, TrafficTop};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
 pub use shards::{

@@ -12,11 +12,13 @@ pub mod encoding;
 pub mod error;
 pub mod format;
 pub mod ids;
+pub mod outcome;
 pub mod prefix;
 pub mod role;
 pub mod run;
 pub mod soft;
 pub mod trace;
+pub mod trials;
 
 pub use error::{Code, Failure};
 pub use ids::{

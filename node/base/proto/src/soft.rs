@@ -224,6 +224,15 @@ pub struct AppLoad {
     pub unserved: u64,
 }
 
+/// The sessions of an autoscaled app's PostgreSQL database that pass through a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SessionUse {
+    pub database: String,
+    pub used: u32,
+    /// The server's `max_connections`.
+    pub max: u32,
+}
+
 /// A fault of a node's disk or data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StorageFault {
@@ -282,6 +291,8 @@ pub struct NodeSoftState {
     /// What the load balancer here has to do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loads: Vec<AppLoad>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sessions: Vec<SessionUse>,
     /// The major versions of PostgreSQL that the machine has, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postgres: Vec<u32>,
@@ -386,6 +397,7 @@ impl NodeSoftState {
             upgrade: Default::default(),
             queues: Vec::new(),
             loads: Vec::new(),
+            sessions: Vec::new(),
             postgres: Vec::new(),
             citus: Vec::new(),
             postgres_servers: Vec::new(),
@@ -427,6 +439,9 @@ impl NodeSoftState {
         self.role_cpu.retain(|cpu| cpu.role.is_none_or(known));
         for actor in &mut self.actors {
             actor.role = actor.role.filter(|role| known(*role));
+        }
+        if format < 19 {
+            self.sessions.clear();
         }
         if format < 16 {
             self.closed_ports.clear();

@@ -339,7 +339,8 @@ async fn put_bundle(shared: &Arc<Shared>, mut body: Incoming) -> Result<Reply, F
 
 async fn receive_bundle(shared: &Shared, body: &mut Incoming) -> Result<Upload, Failure> {
     let limits = &shared.config.limits;
-    let Ok(_permit) = shared.uploads.try_acquire() else {
+    let turn = tokio::time::timeout(limits.upload_wait, shared.uploads.acquire());
+    let Ok(Ok(_permit)) = turn.await else {
         return Err(Failure::new(Code::Overloaded, "other bundles are being uploaded")
             .next("try again when they are done"));
     };

@@ -84,6 +84,7 @@ fn parse(query: &str, now_ms: u64) -> Result<LogSearch, Failure> {
         status: query.text("status"),
         show_query: query.flag("show_query")?,
         grep_masked: false,
+        overdue: false,
     };
     if search.app.is_none() && search.role.is_none() {
         return Err(Failure::new(Code::Usage, "the search specifies neither an app nor a role"));

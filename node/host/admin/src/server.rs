@@ -41,8 +41,9 @@ pub struct Limits {
     pub streams: usize,
     /// Changes that run at once; more are refused.
     pub changes: usize,
-    /// Bundles uploaded at once; more are refused.
+    /// Bundles uploaded at once. More wait for `upload_wait`, and are then refused.
     pub uploads: usize,
+    pub upload_wait: Duration,
     pub bundle_bytes: u64,
     /// Any other body.
     pub body_bytes: usize,
@@ -72,6 +73,7 @@ impl Default for Limits {
             streams: 64,
             changes: 32,
             uploads: 2,
+            upload_wait: Duration::from_secs(600),
             bundle_bytes: 4 << 30,
             body_bytes: 1024 * 1024,
             head: Duration::from_secs(10),

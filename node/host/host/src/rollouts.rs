@@ -17,6 +17,7 @@ use crate::node::Node;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Of a busy app, only the newest requests are read.
 const MAX_REQUESTS: u32 = 2_000;
+const OVERDUE_FORMAT: u32 = 19;
 const SHOWN_ROUTES: usize = 5;
 const SEARCHED_LINES: u32 = 200;
 const SHOWN_LINES: usize = 12;
@@ -73,6 +74,7 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
             LogSearch {
                 app,
                 requests: true,
+                overdue: state.format >= OVERDUE_FORMAT,
                 lines: MAX_REQUESTS,
                 since_ms,
                 until_ms,
@@ -80,10 +82,8 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
             },
         )
     };
-    let baseline = async {
-        let Some((since_ms, until_ms)) = watching.baseline_ms() else { return Vec::new() };
-        requests(since_ms, Some(until_ms)).await
-    };
+    let (since_ms, until_ms) = watching.baseline_ms();
+    let baseline = requests(since_ms, Some(until_ms));
     // A node that does not respond delays the search, so ages count from its start.
     let view = node.host.view();
     let (mut recent, baseline) = join(requests(watching.since_ms(), None), baseline).await;

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use rung_proto::InstanceId;
 use rung_proto::api::LoggedRequest;
+use rung_proto::outcome::Outcome;
 use serde::Deserialize;
 
 use crate::filter::Filter;
@@ -35,6 +36,7 @@ struct Entry {
     instance: u64,
     attempts: u32,
     problem: Option<String>,
+    outcome: Option<Outcome>,
 }
 
 pub(crate) fn time_of(line: &[u8]) -> Option<u64> {
@@ -56,7 +58,8 @@ pub(crate) fn parse(line: &[u8], filter: &Filter) -> Option<(LoggedRequest, Opti
         return None;
     }
     let entry: Entry = serde_json::from_slice(line).ok()?;
-    if app.is_some_and(|(app, _)| *app != entry.app) {
+    let is_hidden = entry.outcome == Some(Outcome::Overdue) && !filter.overdue;
+    if is_hidden || app.is_some_and(|(app, _)| *app != entry.app) {
         return None;
     }
     let path = if filter.show_query { entry.path.clone() } else { mask_query(&entry.path) };
@@ -78,6 +81,7 @@ pub(crate) fn parse(line: &[u8], filter: &Filter) -> Option<(LoggedRequest, Opti
         sent_bytes: entry.out,
         attempts: entry.attempts,
         problem: entry.problem,
+        outcome: entry.outcome,
     };
     Some((request, (entry.instance != 0).then_some(InstanceId(entry.instance))))
 }

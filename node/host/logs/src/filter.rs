@@ -39,6 +39,7 @@ pub struct Filter {
     /// The app, and the field by which its lines in an access log are found without parsing.
     pub(crate) app: Option<(String, memchr::memmem::Finder<'static>)>,
     pub(crate) show_query: bool,
+    pub(crate) overdue: bool,
 }
 
 impl Filter {
@@ -70,6 +71,7 @@ impl Filter {
             statuses: statuses.collect::<Result<_, _>>()?,
             app: search.app.as_ref().map(|app| (app.clone(), finder(app))),
             show_query: search.show_query,
+            overdue: search.overdue,
         })
     }
 

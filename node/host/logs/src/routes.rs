@@ -49,7 +49,7 @@ fn routes(requests: &[&LoggedRequest], order: RouteOrder) -> Vec<RouteTop> {
             method: method.clone(),
             route: format!("/{}", pattern[1..].join("/")),
             requests: count,
-            errors: requests.iter().filter(|it| it.status >= 500).count() as u64,
+            errors: requests.iter().filter(|it| it.outcome().is_failure()).count() as u64,
             total_us: times.iter().fold(0, |sum, time| time.saturating_add(sum)),
             p95_us: times
                 .get((times.len() * 95).div_ceil(100).saturating_sub(1))

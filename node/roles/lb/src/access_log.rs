@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rung_proto::outcome::Outcome;
+
 use crate::config::{AccessLog, LbError};
 use crate::rewrite::write_decimal;
 
@@ -34,6 +36,7 @@ pub(crate) struct Entry<'a> {
     pub took_us: u64,
     pub queued_us: u64,
     pub compared: bool,
+    pub outcome: Outcome,
     pub instance: u64,
     pub attempts: u32,
     pub id: &'a [u8],
@@ -102,6 +105,9 @@ fn write_entry(entry: &Entry<'_>, second: &str, millis: u32, out: &mut Vec<u8>) 
     }
     if entry.compared {
         key("compared", out).extend_from_slice(b"true");
+    }
+    if entry.outcome != Outcome::of_status(entry.status) {
+        write_string(entry.outcome.name().as_bytes(), key("outcome", out));
     }
     if !entry.problem.is_empty() {
         write_string(entry.problem.as_bytes(), key("problem", out));

@@ -1,8 +1,12 @@
 //! One attempt of a request on one connection, and whether another may follow its failure.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::{Duration, Instant};
+
+use rung_proto::outcome;
 
 use crate::bucket::NOT_IN_BUCKET;
 use crate::client::ClientError;
@@ -12,14 +16,16 @@ use crate::error_page::ErrorPage;
 use crate::exchange::{Exchange, ExchangeContext, Failure, Finish};
 use crate::forwarding::{Forwarding, Record, Refusal, Tries, Tunnelled};
 use crate::health::Outcome;
-use crate::instance::{InFlight, Instance};
+use crate::instance::InFlight;
 use crate::link::Link;
 use crate::metrics::count;
-use crate::overload::Slot;
+use crate::overload::{OpenRequest, Slot};
+use crate::proxy::log;
+use crate::rate_limit::client_key;
 use crate::request_body::RequestBody;
 use crate::rewrite::{RequestExtras, write_request};
+use crate::rollout;
 use crate::route::App;
-use crate::shared::Shared;
 use crate::table::Place;
 use crate::upstream::{Connection, NotForwarded};
 
@@ -36,8 +42,6 @@ const BODY_TIMEOUT: ErrorPage = ErrorPage::new(408, "Timed out reading the reque
 const BODY_LOST: ErrorPage =
     ErrorPage::new(500, "The load balancer cannot read the buffered request body from disk");
 
-const OBSERVER_INTERVAL_MS: u64 = 1_000;
-
 /// One try with one connection.
 pub(crate) struct Attempt {
     pub at: InFlight,
@@ -50,13 +54,13 @@ impl Forwarding<'_> {
     /// `None`: another attempt may follow.
     pub(crate) async fn attempt(
         &mut self,
-        app: &App,
+        app: &Arc<App>,
         attempt: Attempt,
         body: &mut RequestBody<'_>,
         tries: &mut Tries,
         record: &mut Record,
     ) -> Option<Result<Tunnelled, Refusal>> {
-        let Attempt { mut at, mut slot, mut connection, cookie } = attempt;
+        let Attempt { mut at, slot, mut connection, cookie } = attempt;
         let shared = &self.worker.shared;
         let expects = self.request.expect_continue && body.received == 0 && !body.has_ended();
         let extras = RequestExtras {
@@ -80,6 +84,11 @@ impl Forwarding<'_> {
         let remote = at.instance.place == Place::Remote;
         let avoidable = idempotent && remote && !at.instance.avoided.load(Relaxed);
         let sent_at = if record.attempts == 1 { self.started } else { Instant::now() };
+        let first_byte = app.idle_timeout.unwrap_or(shared.config.timeouts.first_byte);
+        let is_buffered = self.request.is_without_body() || body.has_ended();
+        let mut open = Some(OpenRequest::new(app, record.route, slot, is_buffered, sent_at));
+        let (client, has_recorder) =
+            ((self.session.client, self.client.protocol()), self.recorder.is_some());
         let context = ExchangeContext {
             request: self.request,
             id: self.id,
@@ -88,7 +97,7 @@ impl Forwarding<'_> {
             stopping: &shared.stopping,
             limits: &shared.config.limits.head,
             idle: self.idle_timeout(app),
-            first_byte: app.idle_timeout.unwrap_or(shared.config.timeouts.first_byte),
+            first_byte,
             expects,
             compress: app.compress,
             tenant: app.tenant,
@@ -107,12 +116,35 @@ impl Forwarding<'_> {
             &mut self.session.deadline,
         );
         exchange.recorder = self.recorder.take().map(|recorder| recorder.for_attempt(record));
+        let (mut waited, mut sent, mut is_abandoned) = (Duration::ZERO, 0, false);
         let result = poll_fn(|cx| {
-            let (had_head, polled) = (exchange.responding, exchange.poll(cx));
-            if exchange.responding && !had_head {
+            let polled = exchange.poll(cx);
+            if exchange.responding {
+                let at_head = exchange.first_byte_at.unwrap_or(sent_at);
                 // A stream or a tunnel may stay open for hours, so it holds no slot.
-                slot = None;
-                observe(shared, &at.instance, exchange.first_byte_at.unwrap_or(sent_at));
+                if let Some(open) = open.take() {
+                    open.respond(!is_abandoned, at_head);
+                    shared.report_response(&at.instance, at_head);
+                } else if std::mem::replace(&mut sent, exchange.sent) != exchange.sent {
+                    shared.report_response(&at.instance, exchange.last);
+                }
+            } else if let (Some(open), Poll::Pending) = (&mut open, &polled) {
+                if std::mem::replace(&mut waited, exchange.waited) != waited {
+                    shared.report_waiting(&at.instance);
+                    if open.wait(waited) && rollout::count_hang(app, record, |now| shared.ms(now)) {
+                        record.outcome = Some(outcome::Outcome::Overdue);
+                        let took_us = (record.queued + waited).as_micros() as u64;
+                        log(self.worker, client, self.request, self.id, record, took_us);
+                        record.outcome = None;
+                    }
+                }
+                if std::mem::take(&mut exchange.has_left) {
+                    is_abandoned = open.leave(client_key(client.0), sent_at.elapsed());
+                    // Other clients may be waiting for a response that the cache records.
+                    if is_abandoned && !has_recorder {
+                        return Poll::Ready(Err(Failure::Client(ClientError::Gone)));
+                    }
+                }
             }
             polled
         })
@@ -162,9 +194,19 @@ impl Forwarding<'_> {
             Err(failure) => {
                 let replayable = body.can_replay();
                 let reused = connection.reused;
-                match slot {
-                    Some(slot) if matches!(failure, Failure::Client(_)) => slot.abandon(connection),
-                    _ => drop(connection),
+                match open.filter(|_| matches!(failure, Failure::Client(_))) {
+                    Some(open) if is_abandoned => {
+                        record.set_abandoned();
+                        open.outlive_client(shared, at, connection, sent_at + first_byte);
+                        return Some(Err(Refusal::Abort));
+                    }
+                    Some(open) => {
+                        if open.leave(client_key(client.0), sent_at.elapsed()) {
+                            record.set_abandoned();
+                        }
+                        open.cancel(connection);
+                    }
+                    None => drop(connection),
                 }
                 let verdict = self.judge(failure, replayable, reused, app, &mut at, tries);
                 verdict.map(Err)
@@ -285,17 +327,5 @@ impl Forwarding<'_> {
             Failure::BodyLost => Refusal::Page(BODY_LOST),
             _ => Refusal::Page(CLOSED),
         }
-    }
-}
-
-/// Reports that an instance on this node has responded, so that it is not taken for hung.
-fn observe(shared: &Shared, instance: &Instance, now: Instant) {
-    let Some(observer) = &shared.config.observer else { return };
-    let now_ms = shared.ms(now);
-    if instance.place != Place::Remote
-        && now_ms >= instance.observed_ms.load(Relaxed) + OBSERVER_INTERVAL_MS
-    {
-        instance.observed_ms.store(now_ms, Relaxed);
-        observer.responded(instance.id);
     }
 }

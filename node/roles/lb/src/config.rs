@@ -52,8 +52,11 @@ pub struct LbConfig {
 
 /// Learns that the instances on this node are making progress.
 pub trait ResponseObserver: std::fmt::Debug + Send + Sync {
-    /// The instance has sent a response head. Called at most once a second for each instance.
+    /// The instance has sent a part of a response. Called at most once a second for each instance.
     fn responded(&self, instance: InstanceId);
+
+    /// Called every second for each request that waits for its response head.
+    fn waits(&self, instance: InstanceId);
 }
 
 impl LbConfig {
@@ -152,11 +155,8 @@ pub struct Timeouts {
     pub instance_idle: Duration,
     /// A request that finds no healthy instance waits for one.
     pub wait: Duration,
-    /// A request waits in the request queue.
-    pub queue: Duration,
-    /// The queue counts as overloaded once a request has waited this long, until it is empty.
-    pub overload: Duration,
-    /// Replaces `queue` for a request that arrives under overload, or can get a stale response.
+    /// A request waits in the queue, under overload or if it can get a stale response. Otherwise it
+    /// waits as long as for a response.
     pub overloaded_queue: Duration,
 }
 
@@ -170,8 +170,6 @@ impl Default for Timeouts {
             client_idle: Duration::from_secs(75),
             instance_idle: Duration::from_secs(60),
             wait: Duration::from_secs(2),
-            queue: Duration::from_secs(20),
-            overload: Duration::from_secs(5),
             overloaded_queue: Duration::from_secs(3),
         }
     }

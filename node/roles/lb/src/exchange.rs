@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use rung_budget::Tenant;
 
 use crate::body::BodyDecoder;
-use crate::client::{Client, ClientError, ResponseContext};
+use crate::client::{Client, ClientError, Departure, ResponseContext};
 use crate::compress::{self, Compressor};
 use crate::deadline::Deadline;
 use crate::delivery::Delivery;
 use crate::fields::list_elements;
 use crate::head::{BodyLength, HeadLimits, HeadScanner};
+use crate::overload::SLOW_MS;
 use crate::recording::Recording;
 use crate::request_body::RequestBody;
 use crate::request_head::RequestHead;
@@ -31,6 +32,9 @@ const MAX_INTERIM: u32 = 16;
 const EXPECT_PATIENCE: Duration = Duration::from_secs(1);
 /// How often a request that waits looks whether its node is suspected.
 const SUSPICION_TICK: Duration = Duration::from_millis(200);
+/// Otherwise, a request that waits for its response head wakes after these times.
+const FIRST_TICK: Duration = Duration::from_millis(SLOW_MS);
+const TICK: Duration = Duration::from_secs(1);
 
 /// How an exchange ended well.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,8 +134,14 @@ pub(crate) struct Exchange<'a, 'b> {
     last_read: usize,
     polled: bool,
     progress: bool,
-    last: Instant,
+    /// When data last moved.
+    pub last: Instant,
     tick: Instant,
+    /// How long it had waited for the response head at the latest tick.
+    pub waited: Duration,
+    watches_client: bool,
+    /// An HTTP/1 client has closed its connection while it waited for the response head.
+    pub has_left: bool,
     /// When the balancer itself asks the client for its body.
     ask_at: Option<Instant>,
     /// Sees the response for a cache; gone once it wants no more.
@@ -166,7 +176,7 @@ impl<'a, 'b> Exchange<'a, 'b> {
             deadline,
             sending: Sending::Going,
             wants_client: false,
-            phase: Phase::Head(HeadScanner::default()),
+            phase: Phase::Head(HeadScanner::for_response()),
             compressor: None,
             interims: 0,
             pending: 0,
@@ -174,7 +184,10 @@ impl<'a, 'b> Exchange<'a, 'b> {
             polled: false,
             progress: false,
             last: started,
-            tick: started + SUSPICION_TICK,
+            tick: started + FIRST_TICK,
+            waited: Duration::ZERO,
+            watches_client: true,
+            has_left: false,
             ask_at,
             recorder: None,
             responding: false,
@@ -200,7 +213,22 @@ impl<'a, 'b> Exchange<'a, 'b> {
             self.last = Instant::now();
         }
         self.polled = true;
-        self.poll_deadline(cx)
+        let is_first_tick = self.waited.is_zero();
+        let polled = self.poll_deadline(cx);
+        if !self.waited.is_zero() && !self.responding && self.sending == Sending::Done {
+            self.watch_client(cx, is_first_tick);
+        }
+        polled
+    }
+
+    /// A client that half-closes does so right after its request, and still waits.
+    fn watch_client(&mut self, cx: &mut Context<'_>, is_first_tick: bool) {
+        if self.watches_client
+            && let Poll::Ready(departure) = self.client.poll_departure(cx)
+        {
+            self.watches_client = false;
+            self.has_left = departure == Departure::Reset || !is_first_tick;
+        }
     }
 
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Result<Finish, Failure>> {
@@ -216,14 +244,14 @@ impl<'a, 'b> Exchange<'a, 'b> {
         let waits_for_head = matches!(self.phase, Phase::Head(_)) && !self.responding;
         let suspected = self.context.suspected.filter(|_| waits_for_head);
         let look_at = self.ask_at.or(self.delivery.begin_at);
-        if suspected.is_none() && look_at.is_none() {
+        if !waits_for_head && look_at.is_none() {
             return self.deadline.poll_at(cx, end).map(|()| Err(failure));
         }
         loop {
             if suspected.is_some_and(|suspected| suspected.load(Relaxed)) {
                 return Poll::Ready(Err(Failure::Suspected));
             }
-            let tick = suspected.map_or(end, |_| self.tick);
+            let tick = if waits_for_head { self.tick } else { end };
             let soonest = end.min(tick).min(look_at.unwrap_or(end));
             if self.deadline.poll_at(cx, soonest).is_pending() {
                 return Poll::Pending;
@@ -240,7 +268,8 @@ impl<'a, 'b> Exchange<'a, 'b> {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            self.tick = now + SUSPICION_TICK;
+            self.tick = now + if suspected.is_some() { SUSPICION_TICK } else { TICK };
+            self.waited = now - self.context.started;
         }
     }
 
@@ -465,7 +494,7 @@ impl<'a, 'b> Exchange<'a, 'b> {
         } else {
             self.client.interim(self.response, self.context.request);
         }
-        self.phase = Phase::Head(HeadScanner::default());
+        self.phase = Phase::Head(HeadScanner::for_response());
         Ok(Step::On)
     }
 

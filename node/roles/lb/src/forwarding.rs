@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use rung_proto::InstanceId;
-use rung_proto::api::COMPARED_REQUESTS;
+use rung_proto::outcome::{self, route_key};
 
 use crate::attempt::{Attempt, OUT_OF_STREAMS};
 use crate::balance::{Choice, choose, eject};
@@ -27,7 +27,7 @@ use crate::request_head::{Method, RequestHead};
 use crate::request_id::RequestId;
 use crate::route::{App, Routed, host_key};
 use crate::shared::{Counted, Worker};
-use crate::sticky::{sticky_cookie, sticky_instance};
+use crate::sticky::{new_visit_cookie, sticky_cookie, sticky_instance};
 use crate::table::{HashKey, Policy};
 use crate::upstream::{ConnectError, Connection, LONG_LIVED};
 
@@ -54,6 +54,22 @@ pub(crate) struct Record {
     pub queued: Duration,
     /// Whether chance decided between the old and the new release.
     pub compared: bool,
+    pub route: u32,
+    /// Set if the outcome does not follow from the status.
+    pub outcome: Option<outcome::Outcome>,
+    /// Whether it was counted as a failure before it ended.
+    pub has_hung: bool,
+}
+
+impl Record {
+    pub fn outcome(&self) -> outcome::Outcome {
+        self.outcome.unwrap_or(outcome::Outcome::of_status(self.status))
+    }
+
+    pub fn set_abandoned(&mut self) {
+        self.outcome = Some(outcome::Outcome::AbandonedInFlight);
+        self.problem = "the client disconnected while the response was late";
+    }
 }
 
 /// What ends a request without a response of an instance.
@@ -195,6 +211,7 @@ impl Forwarding<'_> {
             return Err(Refusal::Page(SHED));
         };
         lasting.budget.earn();
+        record.route = route_key(self.request.bytes(self.request.method_name), self.request.path());
         let keep = shared.config.limits.replay_bytes;
         let mut body = RequestBody::new(self.request.body(), keep, &shared.buffers, app.tenant);
         let result = match self.gather(&app, &mut body).await {
@@ -283,7 +300,8 @@ impl Forwarding<'_> {
             }
             let is_rebound = app.sticky && bound != Some(at.instance.id);
             let cookie = (is_rebound && !at.instance.is_standby.load(Relaxed))
-                .then(|| sticky_cookie(at.instance.id));
+                .then(|| sticky_cookie(at.instance.id))
+                .or_else(|| slot.as_ref()?.grant.cookie.map(new_visit_cookie));
             let attempt = Attempt { at, slot, connection, cookie };
             match self.attempt(app, attempt, body, &mut tries, record).await {
                 Some(result) => return result,
@@ -388,12 +406,6 @@ impl Forwarding<'_> {
         let now = if outcome == Outcome::Good { self.started } else { Instant::now() };
         let now_ms = shared.ms(now);
         let is_watched = !app.standby.is_empty();
-        if is_watched
-            && matches!(outcome, Outcome::Bad | Outcome::Unreachable)
-            && app.releases.is_incoming(at.instance.id)
-        {
-            app.lasting.requests_to_compare.store(COMPARED_REQUESTS, Relaxed);
-        }
         // An ejection would leave the comparison without samples.
         if at.record(outcome, now_ms, &shared.config.health)
             && !(is_watched && outcome == Outcome::Bad)

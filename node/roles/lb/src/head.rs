@@ -3,7 +3,8 @@
 //! The grammar is RFC 9112 without its leniencies: lines end in CR LF and
 //! nothing else, values hold no control characters, nothing is folded, and a
 //! message has one length. What two parsers could read differently is an error
-//! here, so that it never reaches an instance.
+//! here, so that it never reaches an instance. A response may end its lines in LF
+//! alone (RFC 9112, 2.2), because its head is always written anew for the client.
 
 use crate::fields::{Field, FieldKind, is_token, list_elements};
 
@@ -64,19 +65,26 @@ pub enum BodyLength {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HeadScanner {
     scanned: usize,
+    allows_bare_lf: bool,
 }
 
 impl HeadScanner {
+    pub fn for_response() -> Self {
+        Self { scanned: 0, allows_bare_lf: true }
+    }
+
     /// The length of the head at the start of `input`, its empty line included,
     /// or `None` when there is more to come. `input` must begin with what was
     /// given to the calls before.
     pub fn find_end(&mut self, input: &[u8]) -> Result<Option<usize>, BadHead> {
         for newline in memchr::memchr_iter(b'\n', &input[self.scanned..]) {
             let at = self.scanned + newline;
-            if at == 0 || input[at - 1] != b'\r' {
-                return Err(bad("a line ends in LF without CR"));
-            }
-            if at == 1 || input[at - 2] == b'\n' {
+            let before = match input[..at].strip_suffix(b"\r") {
+                Some(before) => before,
+                None if self.allows_bare_lf => &input[..at],
+                None => return Err(bad("a line ends in LF without CR")),
+            };
+            if matches!(before.last(), None | Some(b'\n')) {
                 return Ok(Some(at + 1));
             }
         }

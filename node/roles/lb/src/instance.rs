@@ -36,6 +36,8 @@ pub(crate) struct Instance {
     pub slots: Slots,
     /// When a response was last reported to the [`ResponseObserver`](crate::ResponseObserver).
     pub observed_ms: AtomicU64,
+    /// When it last had a free worker: it was idle, completed a response, or closed a probe.
+    pub available_ms: AtomicU64,
     pub health: Health,
     latency_us: AtomicU64,
     latency_at_ms: AtomicU64,
@@ -69,6 +71,7 @@ impl Instance {
             ready_ms,
             slots: Slots::new(queue),
             observed_ms: AtomicU64::new(0),
+            available_ms: AtomicU64::new(0),
             in_flight: AtomicUsize::new(0),
             health: Health::default(),
             latency_us: AtomicU64::new(0),
@@ -114,6 +117,7 @@ impl Instance {
         };
         self.latency_us.store(new, Relaxed);
         self.latency_at_ms.store(now_ms, Relaxed);
+        self.available_ms.store(now_ms, Relaxed);
     }
 
     pub fn latency_us(&self) -> u64 {

@@ -63,6 +63,7 @@ pub mod request_head;
 mod request_id;
 pub mod response_head;
 mod rewrite;
+mod rollout;
 mod route;
 mod shared;
 mod slow_clients;

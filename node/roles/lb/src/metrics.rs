@@ -2,8 +2,8 @@
 //! an addition; reading adds them up.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
+use rung_proto::outcome::Outcome;
 use rung_proto::{InstanceId, NodeId};
 
 /// Upper bounds of the latency buckets, in microseconds; one more bucket takes
@@ -61,10 +61,10 @@ impl Counters {
         add(&self.shed, 1);
     }
 
-    /// Counts a request that left the queue without an instance.
-    pub fn unserved(&self, is_abandoned: bool, queued: Duration) {
-        add(if is_abandoned { &self.abandoned } else { &self.rejected }, 1);
-        add(&self.unserved_us, queued.as_micros() as u64);
+    /// Counts a request that the app had no capacity for.
+    pub fn unserved(&self, outcome: Outcome, took_us: u64) {
+        add(if outcome == Outcome::Rejected { &self.rejected } else { &self.abandoned }, 1);
+        add(&self.unserved_us, took_us);
     }
 
     /// Counts a request that reached an instance.
@@ -91,10 +91,10 @@ pub struct RequestMetrics {
     pub connect_failures: u64,
     /// Requests answered 503 because too many were in flight.
     pub shed: u64,
-    /// Requests that left the queue with 503, or because the client disconnected.
+    /// Requests that left the queue with 503, and those whose client left them queued or late.
     pub rejected: u64,
     pub abandoned: u64,
-    /// The time that those two kinds spent in the queue.
+    /// The latency of those two kinds.
     pub unserved_us: u64,
     /// Requests that reached an instance, their time in the queue, and the rest of their latency.
     pub served: u64,

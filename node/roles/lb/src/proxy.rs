@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rung_proto::outcome::Outcome;
 use rung_proto::trace::{self, TraceId};
 
 use crate::access_log::Entry;
@@ -23,6 +24,7 @@ use crate::request_head::RequestHead;
 use crate::request_id::RequestId;
 use crate::response_head::ResponseHead;
 use crate::rewrite::ForwardedBy;
+use crate::rollout;
 use crate::shared::{Counted, Worker};
 use crate::table::Target;
 use crate::tracer::{Traced, without_query};
@@ -107,6 +109,9 @@ pub(crate) async fn serve(
         Err(Refusal::Page(page)) => {
             record.status = page.status;
             record.problem = page.what;
+            if page.status == 504 {
+                record.outcome = Some(Outcome::TimedOut);
+            }
             let Forwarding { session, client, .. } = forwarding;
             let pages = record.app.as_ref().map_or(&[][..], |app| &app.error_pages);
             let custom = custom_pages::find(pages, &page, prefers_json(request));
@@ -150,9 +155,17 @@ pub(crate) fn finish(
     let (took_us, queued_us) = (took.as_micros() as u64, record.queued.as_micros() as u64);
     if let Some(app) = &record.app {
         let counters = &app.lasting.counters[worker.index];
+        let outcome = record.outcome();
         if record.instance.is_some() {
             counters.served(queued_us, took_us);
         }
+        if matches!(
+            outcome,
+            Outcome::Rejected | Outcome::AbandonedInQueue | Outcome::AbandonedInFlight
+        ) {
+            counters.unserved(outcome, took_us);
+        }
+        rollout::count(app, record, outcome.is_failure(), || worker.shared.ms(started + took));
         counters.request(record.status, took_us, record.received, record.sent);
         let release = app.releases.of(record.instance.as_ref().map(|instance| instance.id));
         release.counters[worker.index].request(
@@ -169,11 +182,23 @@ pub(crate) fn finish(
     if let Some(trace) = request.named(b"traceparent").and_then(TraceId::of_header) {
         tell(trace, request, record, started, took_us);
     }
+    log(worker, (session.client, client.protocol()), request, id, record, took_us);
+}
+
+/// Writes a line of the access log. `client` is the address and the protocol.
+pub(crate) fn log(
+    worker: &Worker,
+    (client, protocol): (IpAddr, &str),
+    request: &RequestHead,
+    id: &RequestId,
+    record: &Record,
+    took_us: u64,
+) {
     let Some(sender) = &worker.shared.log else { return };
     let entry = Entry {
         app: record.app.as_ref().map_or("", |app| &app.name),
-        client: session.client,
-        protocol: client.protocol(),
+        client,
+        protocol,
         method: request.bytes(request.method_name),
         host: request.bytes(request.host),
         path: request.path(),
@@ -181,8 +206,9 @@ pub(crate) fn finish(
         received: record.received,
         sent: record.sent,
         took_us,
-        queued_us,
+        queued_us: record.queued.as_micros() as u64,
         compared: record.compared,
+        outcome: record.outcome(),
         instance: record.instance.as_ref().map_or(0, |instance| instance.id.0),
         attempts: record.attempts,
         id: id.as_bytes(),

@@ -45,6 +45,7 @@ struct ServedBy {
     attempts: u32,
     queued: Duration,
     compared: bool,
+    route: u32,
 }
 
 /// A [`Recorder`] within an exchange.
@@ -70,8 +71,9 @@ impl Recording {
 
     /// Notes the current attempt for the access log.
     pub fn for_attempt(self, record: &Record) -> Recording {
-        let Record { attempts, queued, compared, .. } = *record;
-        let served_by = ServedBy { instance: record.instance.clone(), attempts, queued, compared };
+        let Record { attempts, queued, compared, route, .. } = *record;
+        let served_by =
+            ServedBy { instance: record.instance.clone(), attempts, queued, compared, route };
         Recording { served_by, ..self }
     }
 
@@ -209,9 +211,9 @@ impl Forwarding<'_> {
         let (response, cookie) = match (handoff, finished) {
             (Some(handoff), _) => {
                 *self.client = handoff.client;
-                let ServedBy { instance, attempts, queued, compared } = handoff.served_by;
+                let ServedBy { instance, attempts, queued, compared, route } = handoff.served_by;
                 (record.instance, record.attempts) = (instance, attempts);
-                (record.queued, record.compared) = (queued, compared);
+                (record.queued, record.compared, record.route) = (queued, compared, route);
                 record.answered =
                     Some((started + queued, started.elapsed().saturating_sub(queued)));
                 (handoff.response, handoff.cookie)

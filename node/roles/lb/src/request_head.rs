@@ -6,6 +6,7 @@ use crate::fields::{Field, FieldKind, Span, classify, is_token, list_elements};
 use crate::head::{
     BadHead, BodyLength, HeadLimits, HeadScanner, MAX_FIELDS, bad, read_framing, refused,
 };
+use crate::sticky::sole_visit_cookie;
 
 /// The methods that a proxy treats differently from each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -61,6 +62,9 @@ pub struct RequestHead {
     pub expect_continue: bool,
     /// The protocols that the client asks to change to.
     pub upgrade: Option<Span>,
+    /// The load balancer's visit cookie, if it is the only cookie. It is then not among `fields`,
+    /// because caches would take the request for a personal one.
+    pub visit: Option<u64>,
 }
 
 impl RequestHead {
@@ -130,12 +134,20 @@ impl RequestHead {
         self.method_name = Span::of(method, &self.raw);
         self.method = Method::of(method);
         self.http10 = parsed.version == Some(0);
+        self.visit = None;
         for header in parsed.headers.iter() {
             let name = header.name.as_bytes();
+            let kind = classify(name);
+            if kind == FieldKind::Cookie
+                && let Some(visit) = sole_visit_cookie(header.value)
+            {
+                self.visit = Some(visit);
+                continue;
+            }
             self.fields.push(Field {
                 name: Span::of(name, &self.raw),
                 value: Span::of(header.value, &self.raw),
-                kind: classify(name),
+                kind,
             });
         }
         let target = Span::of(target.as_bytes(), &self.raw);

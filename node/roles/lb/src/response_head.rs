@@ -154,7 +154,7 @@ pub fn parse_response(
     method: Method,
     limits: &HeadLimits,
 ) -> Result<Option<(ResponseHead, usize)>, BadHead> {
-    let Some(end) = HeadScanner::default().find_end(input)? else {
+    let Some(end) = HeadScanner::for_response().find_end(input)? else {
         if input.len() > limits.head_bytes {
             return Err(bad("the response headers are too large"));
         }

@@ -1,12 +1,13 @@
 //! From host and path to an app.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rung_budget::Tenant;
 use rung_proto::InstanceId;
+use rung_proto::trials::Trials;
 
 use crate::budget::RetryBudget;
 use crate::client_limit::ClientCounts;
@@ -88,8 +89,7 @@ pub(crate) struct LastingApp {
     pub in_flight: AtomicUsize,
     pub next: AtomicUsize,
     pub queue: Arc<RequestQueue>,
-    /// See [`rung_proto::api::COMPARED_REQUESTS`].
-    pub requests_to_compare: AtomicU32,
+    pub trials: Mutex<Trials>,
     pub clients: Arc<ClientCounts>,
     pub budget: RetryBudget,
     pub counters: Box<[Counters]>,

@@ -20,11 +20,12 @@ use crate::rate_limit::RateLimiter;
 use crate::releases::KnownReleases;
 use crate::route::{App, LastingApp, Snapshot};
 use crate::spool::Buffers;
-use crate::table::{Policy, RateLimit, RoutingTable, Target, TargetState};
+use crate::table::{Place, Policy, RateLimit, RoutingTable, Target, TargetState};
 use crate::tls::Certificates;
 
 /// Background revalidations at once.
 const MAX_REVALIDATIONS: u64 = 1_150;
+const OBSERVER_INTERVAL_MS: u64 = 1_000;
 
 pub(crate) struct Shared {
     pub config: LbConfig,
@@ -154,6 +155,27 @@ impl Shared {
     /// mean never.
     pub fn ms(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.origin).as_millis() as u64 + 1
+    }
+
+    /// Reports that an instance on this node has responded, so that it is not taken for hung.
+    pub fn report_response(&self, instance: &Instance, now: Instant) {
+        let Some(observer) = &self.config.observer else { return };
+        let now_ms = self.ms(now);
+        if instance.place != Place::Remote
+            && now_ms >= instance.observed_ms.load(Relaxed) + OBSERVER_INTERVAL_MS
+        {
+            instance.observed_ms.store(now_ms, Relaxed);
+            observer.responded(instance.id);
+        }
+    }
+
+    /// Reports that an instance on this node is working on a request.
+    pub fn report_waiting(&self, instance: &Instance) {
+        if let Some(observer) =
+            self.config.observer.as_ref().filter(|_| instance.place != Place::Remote)
+        {
+            observer.waits(instance.id);
+        }
     }
 
     fn lasting(&self) -> std::sync::MutexGuard<'_, Lasting> {

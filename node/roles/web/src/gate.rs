@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 
@@ -15,12 +17,24 @@ pub(crate) enum Door {
     Draining,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Activity {
+    responses: u64,
+    waits: u64,
+}
+
 /// Shared by the instance and by all streams to it.
 #[derive(Debug)]
 pub(crate) struct Gate {
     door: watch::Sender<Door>,
     streams: AtomicUsize,
     responses: AtomicU64,
+    /// A counter that rises while a load balancer on this node waits for a response.
+    waits: AtomicU64,
+    /// The relayed requests that wait for a response.
+    pub relayed: AtomicUsize,
+    /// When a health check first timed out without any response, and `responses` at that time.
+    silent_since: Mutex<Option<(Instant, u64)>>,
     left: Notify,
 }
 
@@ -30,6 +44,9 @@ impl Gate {
             door: watch::channel(Door::Closed).0,
             streams: AtomicUsize::new(0),
             responses: AtomicU64::new(0),
+            waits: AtomicU64::new(0),
+            relayed: AtomicUsize::new(0),
+            silent_since: Mutex::new(None),
             left: Notify::new(),
         }
     }
@@ -57,14 +74,30 @@ impl Gate {
         self.streams.load(Ordering::SeqCst)
     }
 
-    /// Records that the instance has begun a response.
+    /// Records that the instance has sent a part of a response.
     pub fn note_response(&self) {
         self.responses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A number that rises while the instance responds to requests.
-    pub fn responses(&self) -> u64 {
-        self.responses.load(Ordering::Relaxed)
+    pub fn note_waiting(&self) {
+        self.waits.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn activity(&self) -> Activity {
+        let [responses, waits] =
+            [&self.responses, &self.waits].map(|it| it.load(Ordering::Relaxed));
+        Activity { responses, waits }
+    }
+
+    /// Whether a health check that timed out has waited behind requests. `before` is from its
+    /// start. An instance that stays silent for longer than a request's `timeout` is hung.
+    pub fn is_busy(&self, before: Activity, timeout: Duration, now: Instant) -> bool {
+        let Activity { responses, waits } = self.activity();
+        let mut silent = self.silent_since.lock().unwrap_or_else(PoisonError::into_inner);
+        silent.take_if(|(_, earlier)| *earlier != responses);
+        let has_request = waits > before.waits || self.relayed.load(Ordering::Relaxed) > 0;
+        responses > before.responses
+            || (has_request && now < silent.get_or_insert((now, responses)).0 + timeout)
     }
 
     /// Resolves when there is no stream.
@@ -87,5 +120,24 @@ impl Drop for Entered<'_> {
         if self.0.streams.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.0.left.notify_waiters();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_instance_is_busy_only_within_the_timeout_of_a_request() {
+        let (gate, start, timeout) = (Gate::new(), Instant::now(), Duration::from_secs(60));
+        let check = |second, during: fn(&Gate)| {
+            let before = gate.activity();
+            during(&gate);
+            gate.is_busy(before, timeout, start + Duration::from_secs(second))
+        };
+        assert!(!check(0, |_| {}));
+        assert!(check(5, Gate::note_waiting) && check(60, Gate::note_waiting));
+        assert!(!check(65, Gate::note_waiting));
+        assert!(check(70, Gate::note_response) && check(75, Gate::note_waiting));
     }
 }

@@ -93,6 +93,28 @@ enum End {
     Broken,
 }
 
+/// Whether the next bytes from the balancer begin a request. Until then, the gate counts one.
+struct Quiet<'a> {
+    is_set: AtomicBool,
+    gate: Option<&'a Gate>,
+}
+
+impl Quiet<'_> {
+    fn set(&self, is_quiet: bool) {
+        match (self.is_set.swap(is_quiet, Ordering::AcqRel), is_quiet, self.gate) {
+            (true, false, Some(gate)) => gate.relayed.fetch_add(1, Ordering::Relaxed),
+            (false, true, Some(gate)) => gate.relayed.fetch_sub(1, Ordering::Relaxed),
+            _ => 0,
+        };
+    }
+}
+
+impl Drop for Quiet<'_> {
+    fn drop(&mut self) {
+        self.set(true);
+    }
+}
+
 /// Serves one stream to its end.
 pub(crate) async fn relay(
     mut stream: MeshStream,
@@ -114,8 +136,7 @@ pub(crate) async fn relay(
     add(&counters.accepted, 1);
     let (reader, writer) = instance.into_split();
     let (send, recv) = (&mut stream.send, &mut stream.recv);
-    // Whether the next bytes from the balancer begin a request.
-    let quiet = AtomicBool::new(true);
+    let quiet = Quiet { is_set: AtomicBool::new(true), gate: (!long_lived).then_some(gate) };
     let up = to_instance(recv, writer, gate, &quiet, long_lived, counters);
     let down = from_instance(send, reader, gate, &quiet, long_lived, counters);
     match join(up, down).await {
@@ -159,7 +180,7 @@ async fn to_instance(
     recv: &mut RecvStream,
     mut writer: OwnedWriteHalf,
     gate: &Gate,
-    quiet: &AtomicBool,
+    quiet: &Quiet<'_>,
     long_lived: bool,
     counters: &RelayCounters,
 ) -> End {
@@ -182,12 +203,12 @@ async fn to_instance(
             Err(ReadError::Reset(_) | ReadError::ConnectionLost(_)) => return End::Abandoned,
             Err(_) => return End::Abandoned,
         };
-        let new_request = quiet.load(Ordering::Acquire) && !(long_lived && begun);
+        let new_request = quiet.is_set.load(Ordering::Acquire) && !(long_lived && begun);
         if new_request && !matches!(*door.borrow(), Door::Open(_)) {
             return End::Refused;
         }
         begun = true;
-        quiet.store(false, Ordering::Release);
+        quiet.set(false);
         add(&counters.to_instances, bytes.len() as u64);
         if writer.write_all(&bytes).await.is_err() {
             return End::Broken;
@@ -212,7 +233,7 @@ async fn from_instance(
     send: &mut SendStream,
     mut reader: OwnedReadHalf,
     gate: &Gate,
-    quiet: &AtomicBool,
+    quiet: &Quiet<'_>,
     long_lived: bool,
     counters: &RelayCounters,
 ) -> End {
@@ -245,9 +266,9 @@ async fn from_instance(
         };
         // Before the bytes can reach the balancer, whose next request follows
         // upon them.
-        let is_reply = !quiet.swap(true, Ordering::AcqRel);
+        quiet.set(true);
         // On a long-lived stream, later replies may be only keep-alive messages.
-        if is_reply && (!long_lived || last_sent.is_none()) {
+        if !long_lived || last_sent.is_none() {
             gate.note_response();
         }
         add(&counters.from_instances, chunk.len() as u64);

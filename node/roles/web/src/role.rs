@@ -314,10 +314,10 @@ impl WebRole {
         }
     }
 
-    /// Records that an instance has responded to a load balancer on this node.
-    pub fn note_response(&self, id: InstanceId) {
+    /// Records that an instance has responded to a load balancer on this node, or that one waits.
+    pub fn note_response(&self, id: InstanceId, has_responded: bool) {
         if let Some(gate) = self.shared.gates.borrow().get(&id) {
-            gate.note_response();
+            if has_responded { gate.note_response() } else { gate.note_waiting() }
         }
     }
 

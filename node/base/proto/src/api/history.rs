@@ -118,7 +118,7 @@ pub struct Traffic {
     pub p95_us: Option<u64>,
     /// Requests that got 503 because no instance had capacity. They are included in `errors`.
     pub rejected: u64,
-    /// Requests whose client disconnected while they were queued.
+    /// Requests whose client left while they were queued or late.
     pub abandoned: u64,
     /// The mean time that served requests waited for an instance, in microseconds.
     pub queue_us: Option<u64>,
@@ -130,6 +130,11 @@ pub struct Traffic {
 }
 
 impl Traffic {
+    /// The requests that failed their visitors.
+    pub fn failures(&self) -> u64 {
+        self.errors + self.abandoned
+    }
+
     /// Describes the requests that were lost to overload, if there are any.
     pub fn overload(&self) -> Option<String> {
         let Self { requests, rejected, abandoned, .. } = self;

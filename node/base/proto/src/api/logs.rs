@@ -5,6 +5,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use super::LogLine;
+use crate::outcome::Outcome;
 use crate::{InstanceId, Role};
 
 /// The parameters of `GET /api/v1/logs/search`, which every node applies to its own logs.
@@ -34,6 +35,9 @@ pub struct LogSearch {
     /// Apply `grep` to lines in which the app's secrets are masked. The node sets it for viewers.
     #[serde(skip_serializing_if = "Not::not")]
     pub grep_masked: bool,
+    /// Include the [`Outcome::Overdue`] lines of requests that had not ended. Since format 19.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub overdue: bool,
 }
 
 /// One line of the response to a [`LogSearch`].
@@ -99,6 +103,15 @@ pub struct LoggedRequest {
     /// Whether values in the query string are masked.
     #[serde(skip_serializing_if = "Not::not")]
     pub masked: bool,
+    /// Absent if it follows from the status.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<Outcome>,
+}
+
+impl LoggedRequest {
+    pub fn outcome(&self) -> Outcome {
+        self.outcome.unwrap_or(Outcome::of_status(self.status))
+    }
 }
 
 /// A reason why matching lines may be missing from a result.

@@ -4,10 +4,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// During a watched rollout, each error of the new release makes a load balancer split this many
-/// requests randomly between the old and the new release.
-pub const COMPARED_REQUESTS: u32 = 32;
-
 /// The response to `GET /api/v1/routes`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,7 +29,7 @@ pub struct RouteTop {
     /// The path without its query. `:id` and `*` stand for segments that vary.
     pub route: String,
     pub requests: u64,
-    /// Responses with a 5xx status.
+    /// Requests that failed: see [`Outcome::is_failure`](crate::outcome::Outcome::is_failure).
     pub errors: u64,
     /// The sum and the 95th percentile of the service time, which excludes the queue time.
     pub total_us: u64,

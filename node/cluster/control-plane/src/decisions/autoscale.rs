@@ -10,6 +10,7 @@
 //!   company.
 //! - Down to the most that was needed in the last five minutes. Who has not watched for
 //!   so long, because it leads since a moment ago, takes nothing away.
+//! - A step that adds no completions is undone, and tried again after a backoff.
 //! - A tenth too many or too few is left as it is, unless something waits too long.
 //! - Without figures the number stays.
 
@@ -27,7 +28,7 @@ mod spread;
 
 pub use groups::Autoscaler;
 pub use jobs::Jobs;
-pub use requests::{Balancer, Requests};
+pub use requests::{Balancer, Requests, Sessions};
 
 use crate::state::words::{count, duration};
 
@@ -110,6 +111,10 @@ struct Need {
     late: bool,
     /// Why there should be no more for now, in a sentence.
     useless: Option<String>,
+    /// The number before a step that has added nothing.
+    undo_to: Option<u32>,
+    /// The most processes that a shared resource allows, and its description.
+    ceiling: Option<(u32, String)>,
     /// What the needed number would achieve: "would ... within 2 s".
     aim: String,
     sees: String,
@@ -138,11 +143,16 @@ pub fn decide(seen: &Seen, memory: &mut Memory) -> Decision {
     let (wanted, why) = if current != seen.wanted || min == max {
         memory.remember(seen, current);
         (current, format!("The count is limited to {}.", seen.bounds))
+    } else if let Some(before) = need.undo_to.map(|it| it.max(min)).filter(|it| *it < current) {
+        memory.needed.clear();
+        memory.remember(seen, before);
+        (before, need.useless.clone().unwrap_or_default())
     } else if whole(need.processes) > current && need.processes > f64::from(current) * (1.0 + band)
     {
         up(seen, memory, &need)
     } else {
-        down(seen, memory, &need)
+        let (wanted, why) = down(seen, memory, &need);
+        (wanted, memory.requests.futility(seen.now_ms).filter(|_| wanted == current).unwrap_or(why))
     };
     if wanted != seen.wanted {
         memory.changed_ms = seen.now_ms;
@@ -166,11 +176,13 @@ fn up(seen: &Seen, memory: &mut Memory, need: &Need) -> (u32, String) {
         (current, why.clone())
     } else if current == max {
         stays(format!("{max} is the maximum."))
+    } else if let Some((_, why)) = need.ceiling.as_ref().filter(|(most, _)| *most <= current) {
+        stays(why.clone())
     } else if let Some(why) = memory.unfinished(seen) {
         stays(why)
     } else {
         let step = current.saturating_mul(2).max(current.saturating_add(4));
-        let next = enough.min(step).min(max);
+        let next = enough.min(step).min(max).min(need.ceiling.as_ref().map_or(max, |it| it.0));
         let limit = match next {
             _ if next == enough => ".".to_owned(),
             _ if next == max => format!("; {max} is the maximum."),

@@ -1,12 +1,12 @@
 //! Watches a deploy on live traffic.
 //!
 //! Traffic moves to the new instances as they become healthy, but the old ones stay on standby.
-//! When a new instance returns an error, its load balancer splits the next requests randomly
-//! between both releases. The leader reads the outcomes from the access logs, and [`comparison`]
-//! tests whether the new release is clearly worse. A failing database affects both alike.
+//! When a route newly fails, load balancers split its next requests randomly between both
+//! releases (see [`rung_proto::trials`]). The leader reads the outcomes from the access logs, and
+//! [`comparison`] tests whether the new release is clearly worse. A failing database affects both
+//! alike. Client errors and slowness are compared with the minutes before the deploy, and only warn.
 //!
-//! An app that replaces its instances has no standby. It is compared with the minutes before the
-//! deploy, which proves less, so the result is only a warning.
+//! An app that replaces its instances has no standby, so its failures only cause a warning too.
 
 mod comparison;
 
@@ -14,10 +14,12 @@ use std::collections::BTreeSet;
 
 use rung_bundle::Manifest;
 use rung_proto::api::{LogMatch, StepState};
+use rung_proto::outcome::{Outcome, route_name};
+use rung_proto::trials::Arm;
 use rung_proto::{Code, Failure, InstanceId};
 
 pub use self::comparison::Comparison;
-use self::comparison::Sample;
+use self::comparison::{Decision, Sample};
 use crate::decisions::instances::is_exclusive;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
@@ -29,13 +31,16 @@ use crate::state::{AppRecord, InstanceRecord, State};
 const MAX_WATCH_MS: u64 = 30_000;
 /// After this much longer, the deploy continues without a result.
 const GRACE_MS: u64 = 15_000;
-/// Until then, a new instance may fail before its first success, and no release passes.
+/// Until then, a new instance may fail before its first success.
 const WARM_UP_MS: u64 = 3_000;
+/// No release passes sooner, because a request that hangs takes this long to reach the access log.
+const MIN_WATCH_MS: u64 = 5_500;
 /// An app has traffic if it had this many requests within [`MAX_WATCH_MS`], and one recently.
 const MIN_REQUESTS: usize = 10;
 const IDLE_MS: u64 = 5_000;
-/// The period before the deploy with which a release without standby is compared.
+/// The period before the deploy with which a release is compared.
 const BASELINE_MS: u64 = 300_000;
+const SHOWN_ROUTES: usize = 5;
 
 /// Adds the watch to the steps of a deploy.
 pub(crate) fn add_steps(
@@ -165,10 +170,10 @@ impl Watching<'_> {
         self.step.started_ms.saturating_sub(MAX_WATCH_MS)
     }
 
-    /// The start and end of the baseline, for a release without standby.
-    pub fn baseline_ms(&self) -> Option<(u64, u64)> {
+    /// The start and end of the baseline.
+    pub fn baseline_ms(&self) -> (u64, u64) {
         let until_ms = self.operation.created_ms;
-        self.watch.dc.is_none().then_some((until_ms.saturating_sub(BASELINE_MS), until_ms))
+        (until_ms.saturating_sub(BASELINE_MS), until_ms)
     }
 
     /// The instance, if it runs the new release.
@@ -207,20 +212,46 @@ impl Watching<'_> {
             };
         }
         let before = baseline.iter().filter_map(|line| self.sample(line, true, state, view));
-        let during = requests.iter().filter_map(|line| self.sample(line, false, state, view));
+        let ended = BTreeSet::from_iter(requests.iter().filter_map(|it| request_id(it, false)));
+        let latest =
+            requests.iter().filter(|it| request_id(it, true).is_none_or(|id| !ended.contains(id)));
+        let during = latest.filter_map(|line| self.sample(line, false, state, view));
         let nodes = BTreeSet::from_iter(new.iter().map(|instance| instance.node));
-        let comparison = Comparison::of(before.chain(during), nodes.len());
+        let comparison = Comparison::of(Vec::from_iter(before.chain(during)).iter(), nodes.len());
         let watched_ms = view.now_ms.saturating_sub(self.step.reached_ms);
-        if comparison.is_worse {
-            Verdict::Worse(comparison)
-        } else if watched_ms >= MAX_WATCH_MS
-            || !has_traffic
-            || (watched_ms >= WARM_UP_MS && comparison.is_clean())
+        let may_pass = watched_ms >= MIN_WATCH_MS;
+        // Without standby there is nothing to wait for, and the operator should know at once.
+        let is_failing = self.watch.dc.is_none() && may_pass && !comparison.regressions.is_empty();
+        match comparison
+            .decision(may_pass, watched_ms >= MAX_WATCH_MS || !has_traffic || is_failing)
         {
-            done(comparison.total.to_string())
-        } else {
-            Verdict::Undecided
+            Some(Decision::RollBack) => Verdict::Worse(comparison),
+            Some(Decision::Warn) => Verdict::Update(self.warn(&comparison)),
+            Some(Decision::Pass) => done(comparison.total.to_string()),
+            None => Verdict::Undecided,
         }
+    }
+
+    /// Ends the step for a release that stays, although some of its routes are worse.
+    fn warn(&self, comparison: &Comparison) -> StepUpdate {
+        let Watch { app, release, previous, .. } = self.watch;
+        let routes = match &comparison.regressions[..] {
+            [] => comparison.new.to_string(),
+            routes => shorten(routes, "; "),
+        };
+        let message =
+            format!("{app} release {release} does worse than release {previous}: {routes}");
+        let next = match &comparison.broken_by_rollback[..] {
+            [] => format!("`ctl rollback {app}` returns to release {previous}"),
+            routes => format!(
+                "it was not rolled back, because release {previous} now fails {}; deploy a fix",
+                shorten(routes, ", ")
+            ),
+        };
+        let note = format!("warning: {message}; {next}");
+        let (kind, app) = ("release-failing".to_owned(), Some(app.clone()));
+        let commands = vec![Command::Note { kind, message, node: None, app }];
+        StepUpdate { commands, ..self.update(StepState::Done, note) }
     }
 
     /// Ends the step for a release that is worse. `details` are its failing routes and log lines.
@@ -231,17 +262,9 @@ impl Watching<'_> {
         log: &str,
         state: &State,
     ) -> StepUpdate {
-        let Watch { app, release, previous, dc } = self.watch;
+        let Watch { app, release, previous, .. } = self.watch;
         let what = format!("{app} release {release} fails more requests than release {previous}");
         let Comparison { new, old, .. } = comparison;
-        if dc.is_none() {
-            let message = format!("{what}: {new} ({routes}); before the deploy, {old}");
-            let note =
-                format!("warning: {message}; `ctl rollback {app}` returns to release {previous}");
-            let (kind, app) = ("release-failing".to_owned(), Some(app.clone()));
-            let commands = vec![Command::Note { kind, message, node: None, app }];
-            return StepUpdate { commands, ..self.update(StepState::Done, note) };
-        }
         let mut why = format!(
             "on release {release}, {new}; on release {previous} at the same time, {old}\n\
              failing routes: {routes}"
@@ -251,6 +274,12 @@ impl Watching<'_> {
             why.push_str(
                 "\nthe release command has run, and the rollback does not undo its migrations",
             );
+        }
+        if !comparison.untried.is_empty() {
+            let routes = shorten(&comparison.untried, ", ");
+            why.push_str(&format!(
+                "\ncheck these routes, which release {previous} has hardly served since: {routes}"
+            ));
         }
         if !log.is_empty() {
             why.push_str(&format!("\nlast log lines:\n{log}"));
@@ -283,7 +312,10 @@ impl Watching<'_> {
             requests.iter().filter(is_for_app).map(|it| now_ms.saturating_sub(it.at_ms)),
         );
         let count = |max_ms: u64| ages.iter().filter(|age| **age <= max_ms).count();
-        count(IDLE_MS) > 0 && (self.step.reached > 0 || count(MAX_WATCH_MS) >= MIN_REQUESTS)
+        match self.step.reached {
+            0 => count(IDLE_MS) > 0 && count(MAX_WATCH_MS) >= MIN_REQUESTS,
+            _ => count(IDLE_MS + MIN_WATCH_MS) > 0,
+        }
     }
 
     /// Requests that reached no instance, such as rejections under overload, are no samples.
@@ -294,20 +326,44 @@ impl Watching<'_> {
         state: &State,
         view: &View,
     ) -> Option<Sample> {
-        let (id, request) = (line.instance?, line.request.as_ref().filter(|it| it.status != 0)?);
-        let has_failed = request.status >= 500;
-        let Some(instance) = self.new_instance(Some(id), state) else {
-            let node = state.instances.get(&id).map_or(0, |instance| instance.node.0);
-            return (is_baseline || request.compared).then_some(Sample::Old { node, has_failed });
+        let (id, request) = (line.instance?, line.request.as_ref()?);
+        let outcome = request.outcome();
+        if request.status == 0 && !outcome.is_failure() {
+            return None;
+        }
+        let new = self.new_instance(Some(id), state);
+        let arm = match (is_baseline, new, request.compared) {
+            (true, ..) => None,
+            (false, Some(_), false) => Some(Arm::New),
+            (false, Some(_), true) => Some(Arm::ComparedNew),
+            (false, None, true) => Some(Arm::ComparedOld),
+            (false, None, false) => return None,
         };
-        let status = view.instance(instance.node, id).filter(|status| status.restarts == 0);
-        Some(Sample::New {
+        let status = new.and_then(|it| view.instance(it.node, id)).filter(|it| it.restarts == 0);
+        Some(Sample {
+            route: route_name(&request.method, &request.path),
+            outcome,
+            arm,
             instance: id.0,
-            node: instance.node.0,
-            has_failed,
-            is_compared: request.compared || self.watch.dc.is_none(),
+            node: state.instances.get(&id).map_or(0, |instance| instance.node.0),
             is_warming_up: status.is_some_and(|status| line.at_ms < status.since_ms + WARM_UP_MS),
+            age_ms: view.now_ms.saturating_sub(line.at_ms) + request.took_us / 1_000,
+            service_us: request.took_us.saturating_sub(request.queued_us),
         })
+    }
+}
+
+/// The ID of a request, if its line is of the given kind. An overdue one has a second line later.
+fn request_id(line: &LogMatch, is_overdue: bool) -> Option<&str> {
+    let request = line.request.as_ref()?;
+    ((request.outcome() == Outcome::Overdue) == is_overdue).then_some(&request.id)
+}
+
+fn shorten(routes: &[String], separator: &str) -> String {
+    let shown = routes[..routes.len().min(SHOWN_ROUTES)].join(separator);
+    match routes.len().saturating_sub(SHOWN_ROUTES) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
     }
 }
 

@@ -152,7 +152,7 @@ fn breach(app: &str, steps: &[Step], max_percent: u64, for_ms: u64) -> Option<Br
         }
         (rejected, abandoned) => format!(
             "{app} is overloaded: {errors} of {requests} requests failed, of which {rejected} were \
-             rejected and {abandoned} abandoned in the queue"
+             rejected and {abandoned} abandoned"
         ),
     };
     let (since_ms, app) = (Some(steps[first].start_ms), Some(app.to_owned()));

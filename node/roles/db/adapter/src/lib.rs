@@ -182,12 +182,16 @@ impl NodeRole for DbRole {
         findings
     }
 
+    /// Also publishes the use of sessions, which changes as often.
     fn limits(&self) -> Vec<Usage> {
         let Some(server) = self.port.server() else { return Vec::new() };
         let refused = server.statistics().counters().connections_refused;
         let max = port::max_connections(&self.host.limits);
         let mut all = vec![store_usage("db-connections", server.connections(), max, refused)];
-        all.extend(pooling::usage(&self.host.control.state(), &server));
+        let state = self.host.control.state();
+        all.extend(pooling::usage(&state, &server));
+        let sessions = pooling::autoscaled_sessions(&state, &server);
+        self.host.soft.update(|mine| mine.sessions = sessions);
         all
     }
 

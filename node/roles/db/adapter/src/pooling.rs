@@ -8,7 +8,7 @@ use rung_db::Server;
 use rung_host::doctor::finding;
 use rung_host::limits::Usage;
 use rung_proto::api::{Finding, Severity};
-use rung_proto::soft::LimitStatus;
+use rung_proto::soft::{LimitStatus, SessionUse};
 
 const DEFAULT_MAX_CONNECTIONS: usize = 200;
 const MAX_DEFAULT_POOL_SIZE: usize = 50;
@@ -37,6 +37,18 @@ pub fn usage(state: &State, server: &Server) -> Option<Usage> {
     let (used, max) = all.max_by_key(|(used, max)| used * 1000 / max)?;
     let usage = Usage::new(LimitStatus::POSTGRES, "max_connections", used as u64, max as u64);
     Some(Usage { refused: server.postgres_sessions_refused(), ..usage })
+}
+
+/// The sessions of the apps that would open more of them with each added instance.
+pub fn autoscaled_sessions(state: &State, server: &Server) -> Vec<SessionUse> {
+    let sessions = |database: &DatabaseRecord| {
+        let app = state.apps.get(&database.name).filter(|app| app.scale(None).is_some())?;
+        let (used, max) =
+            (server.postgres_sessions(&app.name) as u32, max_connections(database) as u32);
+        let is_unpooled = app.manifest()?.db?.pool.is_none();
+        (is_unpooled && used > 0).then(|| SessionUse { database: app.name.clone(), used, max })
+    };
+    state.sql_databases().filter_map(sessions).collect()
 }
 
 /// This node's pinned clients. They are a warning once they fill the share that is left for them.

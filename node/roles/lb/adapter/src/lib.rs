@@ -83,7 +83,11 @@ impl std::fmt::Debug for Observer {
 
 impl ResponseObserver for Observer {
     fn responded(&self, instance: InstanceId) {
-        self.0.offers.note_response(instance);
+        self.0.offers.note_response(instance, true);
+    }
+
+    fn waits(&self, instance: InstanceId) {
+        self.0.offers.note_response(instance, false);
     }
 }
 

@@ -97,7 +97,7 @@ fn overload(prefix: &str, metrics: &LbMetrics, out: &mut String) {
     total("overload_rejected", "Requests that got 503 from the queue or `in_flight`.", |app| {
         (app.requests.rejected + app.requests.shed) as f64
     });
-    total("abandoned", "Requests whose client disconnected while they were queued.", |app| {
+    total("abandoned", "Requests whose client left while they were queued or late.", |app| {
         app.requests.abandoned as f64
     });
     let name = format!("{prefix}_queued_requests");

@@ -13,6 +13,7 @@ pub const INITIAL_LIMIT: usize = 4;
 pub const TARGET_DELAY: Duration = Duration::from_millis(100);
 /// A limit that was not needed for this long is lowered, because the mix of routes may change.
 const EXPIRY: Duration = Duration::from_secs(10);
+const MAX_IGNORED: u64 = 4;
 
 /// The state of a probe.
 #[derive(Clone, Copy, Debug)]
@@ -38,16 +39,27 @@ impl Reading {
 #[derive(Clone, Debug)]
 pub struct Limiter {
     limit: usize,
+    /// The limit when the current probe started.
+    previous: usize,
     /// When at least half of the limit was last in use.
     needed: Duration,
     is_congested: bool,
     has_returned: bool,
+    /// The probes that were overtaken.
+    ignored: u64,
 }
 
 impl Default for Limiter {
     fn default() -> Self {
-        let needed = Duration::ZERO;
-        Self { limit: INITIAL_LIMIT, needed, is_congested: false, has_returned: false }
+        let (limit, needed) = (INITIAL_LIMIT, Duration::ZERO);
+        Self {
+            limit,
+            previous: limit,
+            needed,
+            is_congested: false,
+            has_returned: false,
+            ignored: 0,
+        }
     }
 }
 
@@ -73,6 +85,16 @@ impl Limiter {
         } else if now.saturating_sub(self.needed) >= EXPIRY {
             self.limit = self.limit.min(INITIAL_LIMIT.max(in_use * 2));
         }
+        self.previous = self.limit;
+    }
+
+    /// A later request has been answered, so the probe waits for one blocked process of several.
+    /// A server that never closes a probe cannot be measured.
+    pub fn overtaken(&mut self) {
+        self.ignored += 1;
+        self.is_congested = false;
+        let is_measurable = self.has_returned || self.ignored < MAX_IGNORED;
+        self.limit = if is_measurable { self.previous } else { usize::MAX };
     }
 
     /// The probe is still waiting. The limit falls as the backlog ahead of it drains.
@@ -93,14 +115,6 @@ impl Limiter {
             false if delay <= TARGET_DELAY / 4 + rtt / 4 => self.limit.max(ahead * 2),
             false => self.limit.max(ahead + 1 + ahead / 4),
         };
-    }
-
-    /// The probe was given up. A server that has never closed a probe, but responds to later
-    /// requests, cannot be measured.
-    pub fn timed_out(&mut self, reading: Reading) {
-        if !self.has_returned && reading.finished > reading.ahead {
-            (self.limit, self.is_congested) = (usize::MAX, false);
-        }
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::limiter::{Limiter, Reading, TARGET_DELAY};
 use super::slots::Slot;
-use crate::instance::Instance;
+use crate::instance::{InFlight, Instance};
 use crate::link::Link;
 use crate::route::App;
 use crate::shared::Shared;
@@ -35,6 +35,9 @@ impl Slot {
     pub fn send(&mut self, shared: &Arc<Shared>, app: &App, now: Instant) {
         self.set_sent();
         let slots = &self.instance.slots;
+        if self.instance.in_flight.load(Relaxed) <= 1 {
+            self.instance.available_ms.store(shared.ms(now), Relaxed);
+        }
         let is_due = || shared.ms(now) >= slots.next_probe_ms.load(Relaxed);
         if (slots.used.load(Relaxed) > UNPROBED_REQUESTS && is_due()) || holds_back(&self.instance)
         {
@@ -52,6 +55,21 @@ impl Slot {
             });
         }
     }
+}
+
+/// Whether an instance has been busy for so long that it may have no free worker. If so, a probe
+/// finds out.
+pub(super) fn is_in_doubt(shared: &Arc<Shared>, app: &App, at: &InFlight, now: Instant) -> bool {
+    let (instance, now_ms) = (&at.instance, shared.ms(now));
+    if instance.in_flight.load(Relaxed) <= 1 {
+        return false;
+    }
+    let usual_ms = TARGET_DELAY.as_millis() as u64 + 2 * instance.latency_us() / 1_000;
+    let is_in_doubt = now_ms > instance.available_ms.load(Relaxed) + usual_ms;
+    if is_in_doubt {
+        start(shared, app, instance);
+    }
+    is_in_doubt
 }
 
 /// Whether queued requests may be waiting for a higher limit of this instance.
@@ -92,7 +110,8 @@ async fn measure(shared: &Shared, app: &str, instance: &Instance) {
     let remote = mesh.filter(|_| instance.place == Place::Remote);
     let rtt = remote.and_then(|mesh| mesh.rtt(instance.node)).unwrap_or_default();
     let before = slots.finished.load(Relaxed);
-    let ahead = slots.sent.load(Relaxed).saturating_sub(before);
+    let sent = slots.sent.load(Relaxed);
+    let ahead = sent.saturating_sub(before);
     let record = |event: fn(&mut Limiter, Reading)| {
         let finished = slots.finished.load(Relaxed) - before;
         let reading = Reading { ahead, finished, elapsed: started.elapsed(), rtt };
@@ -105,13 +124,21 @@ async fn measure(shared: &Shared, app: &str, instance: &Instance) {
     });
     while started.elapsed() < TIMEOUT {
         match timeout(TARGET_DELAY / 2, &mut probe).await {
-            Ok(Some(())) => return record(Limiter::returned),
+            Ok(Some(())) => {
+                instance.available_ms.store(shared.ms(Instant::now()), Relaxed);
+                return record(Limiter::returned);
+            }
             // Requests fail in the same way, and passive health checks handle that.
             Ok(None) => return sleep(Duration::from_millis(INTERVAL_MS)).await,
+            Err(_)
+                if started.elapsed() > rtt + TARGET_DELAY
+                    && slots.answered.load(Relaxed) > sent =>
+            {
+                return slots.update(Limiter::overtaken);
+            }
             Err(_) => record(Limiter::pending),
         }
     }
-    record(Limiter::timed_out);
 }
 
 /// Waits until the instance responds or closes. `None` if the connection did not reach it.

@@ -2,21 +2,27 @@
 //!
 //! While no request is queued, taking and freeing a slot costs a few atomic operations and no lock.
 
-use std::net::IpAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use rung_budget::{Budget, Permit, Tenant};
 use rung_proto::InstanceId;
 use tokio::sync::oneshot;
 
-use super::fair_queue::{FairQueue, Ticket};
+use super::admission::{Admission, Applicant, Grant};
+use super::fair_queue::Ticket;
 use super::limiter::{INITIAL_LIMIT, Limiter};
 use crate::instance::Instance;
+use crate::route::App;
 
 /// The requests per second up to which a congested instance gets a new connection for each.
 const MAX_CONNECTION_RATE: u64 = 500;
+/// Of the quick responses, the window sees one in each such interval, so that threads rarely meet.
+const SAMPLE_INTERVAL_MS: u64 = 10;
+/// The queue's clock starts here, so that time zero is long ago.
+const ORIGIN_MS: u64 = 3_600_000;
 
 /// The requests of this load balancer that wait for a response head from one instance.
 pub(crate) struct Slots {
@@ -25,6 +31,8 @@ pub(crate) struct Slots {
     /// Counters of the requests that have reached the instance, and of those that have ended.
     pub(super) sent: AtomicUsize,
     pub(super) finished: AtomicUsize,
+    /// The highest value of `sent` among the requests that got a response.
+    pub(super) answered: AtomicUsize,
     pub(super) is_probing: AtomicBool,
     pub(super) next_probe_ms: AtomicU64,
     /// Only the running probe locks this. It publishes the results in the two fields below.
@@ -40,6 +48,7 @@ impl Slots {
             used: AtomicUsize::new(0),
             sent: AtomicUsize::new(0),
             finished: AtomicUsize::new(0),
+            answered: AtomicUsize::new(0),
             is_probing: AtomicBool::new(false),
             next_probe_ms: AtomicU64::new(0),
             limiter: Mutex::default(),
@@ -79,27 +88,37 @@ impl Slots {
 /// The right to send one request to an instance. Dropping it admits a queued request.
 pub(crate) struct Slot {
     pub(super) instance: Arc<Instance>,
-    is_sent: bool,
+    pub grant: Grant,
+    /// Its position among the requests to the instance, once it is sent.
+    number: Option<usize>,
 }
 
 impl Slot {
-    pub(super) fn take(instance: &Arc<Instance>) -> Option<Self> {
+    pub fn take(instance: &Arc<Instance>) -> Option<Self> {
         let (slots, limit) = (&instance.slots, instance.slots.limit());
         slots.used.fetch_update(SeqCst, SeqCst, |used| (used < limit).then_some(used + 1)).ok()?;
-        Some(Self { instance: Arc::clone(instance), is_sent: false })
+        Some(Self { instance: Arc::clone(instance), grant: Grant::default(), number: None })
     }
 
     /// From now on the request is ahead of every new probe.
     pub(super) fn set_sent(&mut self) {
-        self.is_sent = true;
-        self.instance.slots.sent.fetch_add(1, Relaxed);
+        self.number = Some(self.instance.slots.sent.fetch_add(1, Relaxed) + 1);
+    }
+
+    pub(super) fn set_answered(&self) {
+        if self.instance.slots.is_probing.load(Relaxed) {
+            self.instance.slots.answered.fetch_max(self.number.unwrap_or(0), Relaxed);
+        }
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         let slots = &self.instance.slots;
-        if self.is_sent {
+        if let Some(entry) = self.grant.entry {
+            slots.queue.edit(|admission, _| admission.window.remove(entry));
+        }
+        if self.number.is_some() {
             slots.finished.fetch_add(1, Relaxed);
         }
         slots.used.fetch_sub(1, SeqCst);
@@ -130,19 +149,29 @@ impl Eligible {
     }
 }
 
-struct Waiter {
+pub(super) struct Waiter {
     eligible: Eligible,
     grant: oneshot::Sender<Slot>,
     _place: Permit,
 }
 
 /// The requests to one app that wait for a slot, on all threads.
-#[derive(Default)]
 pub(crate) struct RequestQueue {
-    waiters: Mutex<FairQueue<Waiter>>,
-    /// The state of `waiters`, for readers without the lock.
+    admission: Mutex<Admission<Waiter>>,
+    origin: Instant,
+    /// The state of `admission`, for readers without the lock.
     len: AtomicUsize,
-    is_overloaded: AtomicBool,
+    overloaded_until_ms: AtomicU64,
+    has_window: AtomicBool,
+    next_sample_ms: AtomicU64,
+}
+
+impl Default for RequestQueue {
+    fn default() -> Self {
+        let (admission, len, overloaded_until_ms, has_window, next_sample_ms) = Default::default();
+        let origin = Instant::now();
+        Self { admission, origin, len, overloaded_until_ms, has_window, next_sample_ms }
+    }
 }
 
 /// A request in the queue. Dropping it removes the request.
@@ -155,7 +184,7 @@ pub(super) struct Queued {
 
 impl Drop for Queued {
     fn drop(&mut self) {
-        self.queue.edit(|waiters| waiters.remove(self.ticket));
+        self.queue.edit(|admission, _| admission.remove(self.ticket));
     }
 }
 
@@ -164,59 +193,85 @@ impl RequestQueue {
         self.len.load(SeqCst)
     }
 
+    pub(super) fn ms(&self, now: Instant) -> u64 {
+        ORIGIN_MS + now.saturating_duration_since(self.origin).as_millis() as u64
+    }
+
     pub(super) fn is_overloaded(&self) -> bool {
-        self.is_overloaded.load(Relaxed)
+        self.ms(Instant::now()) < self.overloaded_until_ms.load(Relaxed)
     }
 
-    pub(super) fn set_overloaded(&self) {
-        if !self.is_overloaded() {
-            self.edit(FairQueue::set_overloaded);
+    /// Whether the window wants to see a quick response.
+    pub(super) fn takes_sample(&self, now: Instant) -> bool {
+        let now_ms = self.ms(now);
+        let is_due = now_ms >= self.next_sample_ms.load(Relaxed);
+        if is_due {
+            self.next_sample_ms.store(now_ms + SAMPLE_INTERVAL_MS, Relaxed);
         }
+        is_due
     }
 
-    fn edit<R>(&self, change: impl FnOnce(&mut FairQueue<Waiter>) -> R) -> R {
-        let mut waiters: MutexGuard<'_, _> =
-            self.waiters.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = change(&mut waiters);
-        self.len.store(waiters.len(), SeqCst);
-        self.is_overloaded.store(waiters.is_overloaded(), Relaxed);
+    /// `change` gets the time.
+    pub(super) fn edit<R>(&self, change: impl FnOnce(&mut Admission<Waiter>, u64) -> R) -> R {
+        let mut admission: MutexGuard<'_, _> =
+            self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut admission, self.ms(Instant::now()));
+        self.len.store(admission.len(), SeqCst);
+        self.overloaded_until_ms.store(admission.overloaded_until_ms(), Relaxed);
+        self.has_window.store(admission.window.size().is_some(), Relaxed);
         result
+    }
+
+    /// Returns the slot if the window has space for its request.
+    pub(super) fn admit(&self, mut slot: Slot, applicant: impl Fn() -> Applicant) -> Option<Slot> {
+        if self.has_window.load(Relaxed) {
+            slot.grant = self.edit(|admission, now_ms| admission.admit(applicant(), now_ms))?;
+        }
+        Some(slot)
     }
 
     /// Adds a request. If the app's share of `places` is used up, it replaces another request.
     pub(super) fn push(
         self: &Arc<Self>,
-        client: IpAddr,
+        applicant: Applicant,
         eligible: Eligible,
         (places, tenant): (&Arc<Budget>, Tenant),
-        now_ms: u64,
     ) -> Option<Queued> {
         let (grant, granted) = oneshot::channel();
-        let ticket = self.edit(|waiters| {
+        let ticket = self.edit(|admission, now_ms| {
             let place = places.try_take(tenant, 1).or_else(|_| {
-                waiters.set_overloaded();
-                drop(waiters.evict());
+                drop(admission.evict(now_ms));
                 places.try_take(tenant, 1)
             });
-            Some(waiters.push(client, Waiter { eligible, grant, _place: place.ok()? }, now_ms))
+            Some(admission.push(applicant, Waiter { eligible, grant, _place: place.ok()? }, now_ms))
         })?;
         Some(Queued { queue: Arc::clone(self), ticket, granted })
+    }
+
+    pub(super) fn dispatch_all(&self, app: &App) {
+        if self.len() > 0 {
+            // The window may have space for only one request, which the least busy instance gets.
+            let mut instances = Vec::from_iter(app.ready.iter().filter(|it| !it.slots.is_full()));
+            instances.sort_by_cached_key(|instance| instance.slots.used.load(Relaxed));
+            instances.into_iter().for_each(|instance| self.dispatch(instance));
+        }
     }
 
     /// Gives the free slots of an instance to queued requests.
     pub fn dispatch(&self, instance: &Arc<Instance>) {
         while self.len() > 0 && !instance.slots.is_full() {
-            let next = self.edit(|waiters| {
-                let is_overloaded = waiters.is_overloaded();
+            let next = self.edit(|admission, now_ms| {
+                let is_overloaded = admission.is_overloaded(now_ms);
                 let is_free = !instance.slots.is_full();
-                let waiter =
-                    waiters.pop(|it| is_free && it.eligible.includes(instance, is_overloaded))?;
+                let accepts =
+                    |it: &Waiter| is_free && it.eligible.includes(instance, is_overloaded);
+                let next = admission.pop(now_ms, accepts)?;
                 instance.slots.used.fetch_add(1, SeqCst);
-                Some(waiter)
+                Some(next)
             });
-            let Some(waiter) = next else { return };
+            let Some((waiter, grant)) = next else { return };
             // If the request has just left, dropping the slot passes it on.
-            let _ = waiter.grant.send(Slot { instance: Arc::clone(instance), is_sent: false });
+            let _ = waiter.grant.send(Slot { instance: Arc::clone(instance), grant, number: None });
         }
     }
 }

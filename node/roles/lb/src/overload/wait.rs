@@ -8,16 +8,20 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use rung_proto::InstanceId;
+use rung_proto::outcome::Outcome;
 
+use super::admission::Applicant;
 use super::probe;
 use super::slots::{Eligible, Queued, Slot};
+use super::window::RouteKey;
 use crate::client::Departure;
 use crate::error_page::ErrorPage;
 use crate::forwarding::{Forwarding, Record, Refusal, Tries};
-use crate::instance::InFlight;
+use crate::instance::{InFlight, Instance};
 use crate::rate_limit::client_key;
 use crate::recording::Recording;
 use crate::route::App;
+use crate::sticky::visit_cookie;
 use crate::table::Policy;
 
 /// How often a queued request checks its deadline, and selects an instance again.
@@ -38,7 +42,6 @@ pub(crate) struct Admitted {
 enum Selection {
     Free(Admitted),
     Full(Eligible),
-    NoInstance,
 }
 
 enum Wakeup {
@@ -57,64 +60,76 @@ impl Forwarding<'_> {
         bound: Option<InstanceId>,
         record: &mut Record,
     ) -> Result<Option<Admitted>, Refusal> {
-        let admitted = match self.select(app, tries, bound) {
-            Selection::Free(admitted) => Some(admitted),
-            Selection::NoInstance => None,
+        let Some(at) = self.choose(app, tries, bound) else { return Ok(None) };
+        if !app.standby.is_empty()
+            && tries.tried.is_empty()
+            && let Some(old) = self.compare(app, &at.instance, record)
+        {
+            return Ok(Some(old));
+        }
+        match self.select(app, at, tries, bound, record.route) {
+            Selection::Free(admitted) => Ok(Some(admitted)),
             Selection::Full(eligible) => {
-                Box::pin(self.queue(app, eligible, tries, bound, record)).await?
+                // The old release has no queue, so a request that waits is no fair sample.
+                record.compared = false;
+                Box::pin(self.queue(app, eligible, tries, bound, record)).await
             }
-        };
-        if app.standby.is_empty() || !tries.tried.is_empty() {
-            return Ok(admitted);
         }
-        Ok(admitted.map(|admitted| self.compare(app, admitted, record)))
     }
 
-    /// After an error of a new release, decides by chance whether the old one gets a request
-    /// instead. It prefers the same node, so that an unhealthy node affects both alike.
-    fn compare(&mut self, app: &App, new: Admitted, record: &mut Record) -> Admitted {
-        let (left, node) = (&app.lasting.requests_to_compare, new.at.instance.node);
-        record.compared = app.releases.is_incoming(new.at.instance.id)
-            && left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        if !record.compared || self.session.random.below(2) == 0 {
-            return new;
+    fn applicant(&self, route: RouteKey) -> Applicant {
+        Applicant {
+            client: client_key(self.session.client),
+            cookie: visit_cookie(self.request),
+            route,
         }
-        let old = app.standby.iter().filter(|old| !old.avoided.load(Relaxed));
-        let old =
-            old.min_by_key(|old| (old.node != node, !old.is_near, old.in_flight.load(Relaxed)));
-        let admitted = old.and_then(|old| match app.has_queue {
-            true => Slot::take(old).map(Admitted::from),
-            false => Some(Admitted { at: InFlight::new(Arc::clone(old), false), slot: None }),
-        });
-        record.compared = admitted.is_some();
-        admitted.unwrap_or(new)
     }
 
-    fn select(&mut self, app: &App, tries: &Tries, bound: Option<InstanceId>) -> Selection {
-        let Some(at) = self.choose(app, tries, bound) else { return Selection::NoInstance };
+    /// Takes a slot of the chosen instance, or else of the least busy one.
+    fn select(
+        &self,
+        app: &App,
+        at: InFlight,
+        tries: &Tries,
+        bound: Option<InstanceId>,
+        route: RouteKey,
+    ) -> Selection {
         if !app.has_queue {
             return Selection::Free(Admitted { at, slot: None });
         }
-        if let Some(slot) = Slot::take(&at.instance) {
-            return Selection::Free(Admitted { at, slot: Some(slot) });
-        }
-        let is_bound =
-            bound == Some(at.instance.id) || matches!(app.policy, Policy::ConsistentHash(_));
-        let eligible = Eligible {
-            only: (is_bound || !at.instance.is_serving()).then(|| Arc::clone(&at.instance)),
+        let (queue, chosen) = (&app.lasting.queue, &at.instance);
+        let is_bound = bound == Some(chosen.id) || matches!(app.policy, Policy::ConsistentHash(_));
+        let eligible = || Eligible {
+            only: (is_bound || !chosen.is_serving()).then(|| Arc::clone(chosen)),
             tried: tries.tried.clone(),
-            stays_near: at.instance.is_near,
+            stays_near: chosen.is_near,
         };
-        let is_overloaded = app.lasting.queue.is_overloaded();
-        let others = app.ready.iter().filter(|it| eligible.includes(it, is_overloaded));
-        let free = others.filter(|it| !it.slots.is_full());
-        match free.min_by_key(|it| it.slots.used.load(Relaxed)).and_then(Slot::take) {
+        let other = |accepts: fn(&Instance) -> bool| {
+            let (eligible, is_overloaded) = (eligible(), queue.is_overloaded());
+            let others = app.ready.iter().filter(|it| eligible.includes(it, is_overloaded));
+            let free = others.filter(|it| !it.slots.is_full() && accepts(it));
+            free.min_by_key(|it| (it.slots.is_congested(), it.in_flight.load(Relaxed)))
+                .and_then(Slot::take)
+        };
+        let prefers_idle = app.policy == Policy::PowerOfTwo
+            && app.ready.len() > 1
+            && probe::is_in_doubt(&self.worker.shared, app, &at, self.started);
+        let idle = match prefers_idle {
+            true if chosen.slots.is_congested() => other(|it| !it.slots.is_congested()),
+            true => other(|it| it.in_flight.load(Relaxed) == 0),
+            false => None,
+        };
+        let slot = idle.or_else(|| Slot::take(chosen)).or_else(|| other(|_| true));
+        match slot.and_then(|slot| queue.admit(slot, || self.applicant(route))) {
+            Some(slot) if Arc::ptr_eq(&slot.instance, chosen) => {
+                Selection::Free(Admitted { at, slot: Some(slot) })
+            }
             Some(slot) => Selection::Free(slot.into()),
-            None => Selection::Full(eligible),
+            None => Selection::Full(eligible()),
         }
     }
 
-    /// Waits for a slot, and counts the request if it gets none.
+    /// Waits for a slot, and records the outcome if the request gets none.
     async fn queue(
         &mut self,
         app: &mut Arc<App>,
@@ -124,16 +139,22 @@ impl Forwarding<'_> {
         record: &mut Record,
     ) -> Result<Option<Admitted>, Refusal> {
         let since = Instant::now();
-        let result = self.wait(app, eligible, tries, bound, since).await;
+        let result = self.wait(app, eligible, tries, bound, record.route).await;
         // The instance's timeouts and latency start here.
         self.started = Instant::now();
         record.queued += self.started - since;
         if let Err(refusal) = &result {
-            let is_abandoned = matches!(refusal, Refusal::Abort);
-            app.lasting.counters[self.worker.index].unserved(is_abandoned, record.queued);
+            let (client, waited_ms) = (client_key(self.session.client), record.queued.as_millis());
             record.instance = None;
-            if is_abandoned {
+            if matches!(refusal, Refusal::Abort) {
+                record.outcome = Some(Outcome::AbandonedInQueue);
                 record.problem = "the client disconnected while the request was queued";
+                app.lasting
+                    .queue
+                    .edit(|it, now_ms| it.left_queue(client, waited_ms as u64, now_ms));
+            } else {
+                record.outcome = Some(Outcome::Rejected);
+                app.lasting.queue.edit(|it, now_ms| it.rejected(client, now_ms));
             }
         }
         result
@@ -145,21 +166,20 @@ impl Forwarding<'_> {
         eligible: Eligible,
         tries: &Tries,
         bound: Option<InstanceId>,
-        since: Instant,
+        route: RouteKey,
     ) -> Result<Option<Admitted>, Refusal> {
-        let shared = &self.worker.shared;
+        let (shared, since) = (&self.worker.shared, Instant::now());
         let (queue, timeouts) = (Arc::clone(&app.lasting.queue), &shared.config.timeouts);
-        let (client, places) = (client_key(self.session.client), (&shared.queued, app.tenant));
-        let Some(mut queued) = queue.push(client, eligible, places, shared.ms(since)) else {
+        let places = (&shared.queued, app.tenant);
+        let Some(mut queued) = queue.push(self.applicant(route), eligible, places) else {
             return Err(Refusal::Page(OVERLOADED));
         };
-        // A burst may wait long. Behind a standing queue, or with a stale response at hand, a
-        // request is served soon or not at all.
+        // Once clients leave, or with a stale response at hand, a request is served soon or not at all.
         let has_stale = self.recorder.as_ref().is_some_and(Recording::has_stale);
-        let timeout = if queue.is_overloaded() || has_stale {
-            timeouts.overloaded_queue
-        } else {
-            timeouts.queue
+        let max_wait = app.idle_timeout.unwrap_or(timeouts.first_byte);
+        let timeout = || match has_stale || queue.is_overloaded() {
+            true => timeouts.overloaded_queue.min(max_wait),
+            false => max_wait,
         };
         for instance in &app.ready {
             queue.dispatch(instance);
@@ -171,9 +191,6 @@ impl Forwarding<'_> {
         loop {
             let wakeup = self.next_wakeup(&mut queued, tick, has_half_closed).await;
             let waited = since.elapsed();
-            if waited >= timeouts.overload {
-                queue.set_overloaded();
-            }
             match wakeup {
                 Wakeup::Departed(Departure::EndOfStream) if waited < HALF_CLOSE_WINDOW => {
                     has_half_closed = true;
@@ -182,16 +199,15 @@ impl Forwarding<'_> {
                 _ if has_half_closed && queue.is_overloaded() => return Err(Refusal::Abort),
                 Wakeup::Granted(slot) => return Ok(Some(slot.into())),
                 Wakeup::Evicted => return Err(Refusal::Page(OVERLOADED)),
-                Wakeup::Tick if waited >= timeout => return Err(Refusal::Page(OVERLOADED)),
+                Wakeup::Tick if waited >= timeout() => return Err(Refusal::Page(OVERLOADED)),
                 Wakeup::Tick => {
                     tick = Instant::now() + TICK;
                     // An instance can become eligible without freeing a slot.
                     let Ok(current) = self.route() else { return Ok(None) };
                     *app = current;
-                    match self.select(app, tries, bound) {
-                        Selection::Free(admitted) => return Ok(Some(admitted)),
-                        Selection::NoInstance => return Ok(None),
-                        Selection::Full(_) => {}
+                    let Some(at) = self.choose(app, tries, bound) else { return Ok(None) };
+                    if let Selection::Free(admitted) = self.select(app, at, tries, bound, route) {
+                        return Ok(Some(admitted));
                     }
                 }
             }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_lb::{AppMetrics, Balancer, LbConfig, Networks, RoutingTable};
 use tokio::io::AsyncWriteExt;
@@ -157,19 +157,64 @@ async fn a_request_whose_client_has_left_is_dropped_and_a_half_close_is_served()
 }
 
 #[tokio::test]
-async fn under_overload_late_requests_are_rejected_and_closed_ones_dropped() {
+async fn requests_are_rejected_only_after_several_clients_have_left() {
     let (server, mut config) = (Serial::start().await, config());
-    (config.timeouts.overload, config.timeouts.overloaded_queue) = (Duration::ZERO, Duration::ZERO);
+    config.timeouts.overloaded_queue = Duration::ZERO;
     let balancer = queueing(config, server.address).await;
     let mut first = fill(&balancer).await;
-    drop(send(&balancer, 1, "/left", "").await);
-    eventually("it is dropped", || app(&balancer).requests.abandoned == 1).await;
-    let rejected = Client::connect(&balancer).await.get("/late").await;
+    let mut impatient = Vec::new();
+    for source in 2..5 {
+        impatient.push(send(&balancer, source, "/left", "").await);
+    }
+    // The condition is time itself: a client that leaves sooner has only changed its mind.
+    let since = Instant::now();
+    eventually("they have waited", || since.elapsed() > Duration::from_millis(1_100)).await;
+    impatient.truncate(1);
+    eventually("two have left", || app(&balancer).requests.abandoned == 2).await;
+    assert_eq!(app(&balancer).requests.rejected, 0);
+    impatient.clear();
+    let rejected = first.last_mut().unwrap().response().await.unwrap();
     assert_eq!((rejected.status, rejected.header("retry-after")), (503, Some("3")));
-    assert_eq!(app(&balancer).requests.rejected, 1);
     server.open();
-    assert_eq!(status(first.last_mut().unwrap()).await, 200, "it arrived before the overload");
-    assert!(!server.has_seen("/left") && !server.has_seen("/late"));
+    assert_eq!(status(&mut first[0]).await, 200);
+    assert!(!server.has_seen("/left"));
+}
+
+#[tokio::test]
+async fn a_late_request_is_abandoned_when_its_client_leaves_but_a_long_poll_is_not() {
+    let instance = Instance::start(|mut upstream| async move {
+        while let Some(head) = upstream.read_head().await {
+            if head.starts_with("GET /page ") {
+                upstream.send(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+            }
+        }
+    })
+    .await;
+    let balancer = queueing(config(), instance.address).await;
+    assert_eq!(Client::connect(&balancer).await.get("/page").await.status, 200);
+    let poll = send(&balancer, 2, "/poll", "").await;
+    let late = send(&balancer, 3, "/page?hang", "").await;
+    let since = Instant::now();
+    eventually("the page is late", || since.elapsed() > Duration::from_secs(2)).await;
+    drop((poll, late));
+    eventually("it is counted", || app(&balancer).requests.abandoned > 0).await;
+    let requests = app(&balancer).requests;
+    assert_eq!((requests.abandoned, requests.in_flight), (1, 1));
+}
+
+#[tokio::test]
+async fn the_visit_cookie_alone_reaches_neither_the_app_nor_a_cache() {
+    let instance = Instance::start(|mut upstream| async move {
+        while let Some(head) = upstream.read_head().await {
+            let status = if head.contains("rung_visit") { 400 } else { 200 };
+            upstream
+                .send(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n").as_bytes())
+                .await;
+        }
+    })
+    .await;
+    let balancer = queueing(config(), instance.address).await;
+    assert_eq!(status(&mut send(&balancer, 1, "/", "Cookie: rung_visit=1f\r\n").await).await, 200);
 }
 
 #[tokio::test]

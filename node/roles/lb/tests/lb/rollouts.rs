@@ -2,12 +2,11 @@
 
 use rung_lb::{Balancer, TargetState};
 use rung_proto::InstanceId;
-use rung_proto::api::COMPARED_REQUESTS;
 
 use crate::harness::*;
 
 #[tokio::test]
-async fn the_old_release_gets_requests_only_after_errors_of_the_new_one() {
+async fn the_old_release_gets_requests_only_of_a_route_that_newly_fails() {
     let old = Instance::answering("old").await;
     let new = || {
         Instance::start(|mut upstream| async move {
@@ -34,9 +33,11 @@ async fn the_old_release_gets_requests_only_after_errors_of_the_new_one() {
         old
     };
     assert_eq!(to_old("/", 50).await, 0);
+    to_old("/broken", 1).await;
+    assert_eq!(to_old("/", 50).await, 0);
     let compared = to_old("/broken", 200).await;
     assert!((60..140).contains(&compared), "{compared}");
     assert!(balancer.metrics().instances.iter().all(|instance| instance.ejections == 0));
-    to_old("/", COMPARED_REQUESTS).await;
+    assert!(to_old("/", 200).await > 0, "the old release is tried everywhere before a rollback");
     assert_eq!(to_old("/", 50).await, 0);
 }

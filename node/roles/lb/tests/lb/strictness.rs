@@ -167,7 +167,6 @@ async fn a_response_that_breaks_http_becomes_a_502_and_its_connection_is_not_use
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
         "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
         "HTTP/1.1 103 Early Hints\r\nContent-Length: 3\r\n\r\nabc",
-        "HTTP/1.1 200 OK\nContent-Length: 0\n\n",
         "HTTP/1.1 200 OK\r\nX: a\r\n folded\r\nContent-Length: 0\r\n\r\n",
         "HTTP/1.1 200 OK\r\nX : a\r\nContent-Length: 0\r\n\r\n",
         "HTTP/1.1 2x0 OK\r\nContent-Length: 0\r\n\r\n",
@@ -192,6 +191,19 @@ async fn a_response_that_breaks_http_becomes_a_502_and_its_connection_is_not_use
         assert_eq!(response.status, 502, "{broken:?}");
     }
     assert_eq!(instance.connections(), BROKEN.len());
+}
+
+#[tokio::test]
+async fn a_response_with_bare_line_feeds_reaches_the_client_with_strict_ones() {
+    let instance = Instance::start(|mut upstream| async move {
+        while upstream.read_head().await.is_some() {
+            upstream.send(b"HTTP/1.1 200 OK\r\nX-A: 1\nContent-Length: 2\n\nok").await;
+        }
+    })
+    .await;
+    let balancer = balancer(config(), &[instance.address]).await;
+    let response = Client::connect(&balancer).await.get("/").await;
+    assert_eq!((response.header("x-a"), response.body.as_slice()), (Some("1"), &b"ok"[..]));
 }
 
 #[tokio::test]

@@ -287,7 +287,7 @@ impl WebRole {
         let here = Arc::clone(&role);
         host.offers.say_where_instances_are(move |id| here.web.local_address(id));
         let here = Arc::clone(&role);
-        host.offers.on_response(move |id| here.web.note_response(id));
+        host.offers.on_response(move |id, has_responded| here.web.note_response(id, has_responded));
         Ok(role)
     }
 

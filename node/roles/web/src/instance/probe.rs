@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_bundle::Manifest;
 use tokio::process::Child;
@@ -19,6 +19,9 @@ use crate::home_page::{HomePageError, Visitor};
 use crate::lifecycle::Event;
 use crate::procfs::ListenerError;
 use crate::{disk, health, procfs};
+
+/// How long load balancers wait for a response head by default.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a health check failed. The text becomes the instance's `problem`.
 #[derive(Debug, thiserror::Error)]
@@ -113,10 +116,12 @@ impl Check {
         let web = &spec.manifest.web;
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());
-        let responses = self.gate.responses();
+        let (before, timeout) =
+            (self.gate.activity(), web.idle_timeout().unwrap_or(REQUEST_TIMEOUT));
+        let is_busy = || self.gate.is_busy(before, timeout, Instant::now());
         let health = match check_health(address, &spec.manifest).await {
             // The check waited behind requests, so the instance is busy, not hung.
-            Err(error) if error.is_timeout() && self.gate.responses() > responses => Ok(()),
+            Err(error) if error.is_timeout() && is_busy() => Ok(()),
             health => health,
         };
         if health.is_ok()

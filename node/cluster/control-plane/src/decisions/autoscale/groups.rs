@@ -9,7 +9,7 @@ use rung_proto::{Incarnation, NodeId, Role};
 
 use super::discovery::{Discovery, MAX_DISCOVERED_QUEUES, discover};
 use super::queues::Report;
-use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, WINDOW_MS, decide};
+use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, Sessions, WINDOW_MS, decide};
 use crate::decisions::instances::is_sick;
 use crate::decisions::scheduler::processes::Layout;
 use crate::queries::roles::candidates;
@@ -230,7 +230,13 @@ impl Autoscaler {
         }
         let at_ms = balancers.iter().map(|told| self.heard_ms(told.node)).max()?;
         let are_movable = state.may_rebalance() && app.manifest()?.strategy(None).is_rolling();
-        Some(Requests { at_ms, balancers, serving, warm, are_movable })
+        let reports = view.soft.iter().filter(|(node, _)| view.is_up(**node));
+        // All sessions pass through the primary's node, so it reports the most.
+        let reports =
+            reports.flat_map(|(_, soft)| &soft.sessions).filter(|it| it.database == app.name);
+        let sessions =
+            reports.max_by_key(|it| it.used).map(|it| Sessions { used: it.used, max: it.max });
+        Some(Requests { at_ms, balancers, serving, warm, are_movable, sessions })
     }
 }
 

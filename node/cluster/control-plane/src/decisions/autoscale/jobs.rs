@@ -136,7 +136,8 @@ impl Work {
         let idle = there == 0.0 && !self.comes && jobs.scheduled == 0;
         let sees = describe(seen, jobs, speed.filter(|_| active > 0.0));
         let late = jobs.oldest_ms > target_ms(seen);
-        Need { processes: if idle { 0.0 } else { processes }, idle, late, useless, aim, sees }
+        let processes = if idle { 0.0 } else { processes };
+        Need { processes, idle, late, useless, undo_to: None, ceiling: None, aim, sees }
     }
 
     /// Whether nothing shows that more workers would have work: the workers hold a stock of

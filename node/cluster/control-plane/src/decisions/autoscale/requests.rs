@@ -26,6 +26,11 @@ const TARGET_WAIT_MS: f64 = 50.0;
 const PACE_S: f64 = 60.0;
 /// Under overload, the share of capacity to add beyond the demand, so that the queue drains.
 const HEADROOM: f64 = 0.25;
+/// After a step that has added nothing, the next one waits this long, and twice as long each time.
+const MIN_BACKOFF_MS: u64 = 60_000;
+const MAX_BACKOFF_MS: u64 = 900_000;
+/// The share of a database's connections that instances may use. The rest is for operators.
+const USABLE_SESSIONS: f64 = 0.85;
 
 /// The requests to an app.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +44,27 @@ pub struct Requests {
     pub are_movable: bool,
     /// The data centers outside `serving`, each of which keeps an idle instance.
     pub warm: u32,
+    /// Absent unless each instance has its own sessions on PostgreSQL.
+    pub sessions: Option<Sessions>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sessions {
+    pub used: u32,
+    pub max: u32,
+}
+
+impl Sessions {
+    /// The most instances, if each opens as many sessions as those that are `serving`.
+    fn ceiling(self, serving: u32) -> Option<(u32, String)> {
+        let Self { used, max } = self;
+        let most = f64::from(max) * USABLE_SESSIONS * f64::from(serving) / f64::from(used);
+        let why = format!(
+            "the database has too few free connections: {used} of {max} are in use. Set \
+             `pool = \"transaction\"` under [db], or raise max_connections."
+        );
+        (used > 0 && serving > 0).then_some((most as u32, why))
+    }
 }
 
 impl Requests {
@@ -88,13 +114,16 @@ pub struct Pace {
     queued: u64,
     /// Whether the last two reports both had a queue.
     has_standing_queue: bool,
-    /// Whether more instances did not help during the current overload.
-    is_futile: bool,
+    /// Until when no instance is added, because more did not help, and the length of that pause.
+    futile_until_ms: u64,
+    backoff_ms: u64,
+    undo_to: Option<u32>,
 }
 
 /// How it was before there were more instances.
 #[derive(Clone, Copy, Debug)]
 struct Trial {
+    wanted: u32,
     /// Those that requests reached.
     instances: f64,
     a_second: f64,
@@ -122,8 +151,9 @@ impl Pace {
             let allowed_ms = allowed(seen, self.alone_ms.unwrap_or(latency_ms));
             aim = format!("would respond within {}", duration(allowed_ms as u64));
         }
+        let futility = self.futility(seen.now_ms);
         let mut busy = under_way / self.copes.max(1.0);
-        if let Some(factor) = self.overload().filter(|_| seen.serving > 0) {
+        if let Some(factor) = self.overload().filter(|_| seen.serving > 0 && futility.is_none()) {
             // Latency misleads now: a bounded queue that serves the newest first hides the demand.
             busy = self.used * factor;
             aim = "would serve all requests".to_owned();
@@ -141,14 +171,35 @@ impl Pace {
         let sees = self.describe(seen, now, latency_ms);
         // Streams last for as long as clients like, however many instances there are.
         let useless = (latency_ms.is_none() && seen.serving > 0)
-            .then(|| "No request has completed recently, so latency is unknown.".to_owned());
-        Need { processes, idle, late: false, useless, aim, sees }
+            .then(|| "No request has completed recently, so latency is unknown.".to_owned())
+            .or(futility);
+        let ceiling = requests.sessions.and_then(|sessions| sessions.ceiling(seen.serving));
+        Need {
+            processes,
+            idle,
+            late: false,
+            useless,
+            undo_to: self.undo_to.take(),
+            ceiling,
+            aim,
+            sees,
+        }
+    }
+
+    /// Why no instance is added for now, if the latest step was in vain.
+    pub(super) fn futility(&self, now_ms: u64) -> Option<String> {
+        let left_ms = self.futile_until_ms.checked_sub(now_ms).filter(|left| *left > 0)?;
+        Some(format!(
+            "More instances completed no more requests, so the bottleneck is something that they \
+             share: the database, an outside service or the CPUs. `ctl top --routes` shows the slow \
+             routes. The next attempt is in {} at the earliest.",
+            duration(left_ms)
+        ))
     }
 
     /// The factor by which the capacity must grow, while more requests arrive than are served.
     fn overload(&self) -> Option<f64> {
         let is_overloaded = self.has_standing_queue
-            && !self.is_futile
             && self.finished > 0.1
             && self.excess > self.finished * DEAD_BAND;
         is_overloaded.then(|| (1.0 + self.excess / self.finished) * (1.0 + HEADROOM))
@@ -195,7 +246,6 @@ impl Pace {
         let queued = requests.balancers.iter().fold(0_u64, |sum, it| sum.saturating_add(it.queued));
         let queued_before = std::mem::replace(&mut self.queued, queued);
         self.has_standing_queue = queued > 0 && queued_before > 0;
-        self.is_futile &= queued > 0;
         let Some(before) = heard_ms else {
             self.in_flight = in_flight;
             return 0.0;
@@ -243,7 +293,11 @@ impl Pace {
         {
             self.trial = None;
             if self.was_in_vain(&trial, latency_ms) {
-                self.is_futile = true;
+                let is_repeated = seen.now_ms < self.futile_until_ms + self.backoff_ms;
+                let backoff_ms = if is_repeated { self.backoff_ms * 2 } else { 0 };
+                self.backoff_ms = backoff_ms.clamp(MIN_BACKOFF_MS, MAX_BACKOFF_MS);
+                self.futile_until_ms = seen.now_ms + self.backoff_ms;
+                self.undo_to = Some(trial.wanted);
                 self.alone_ms = Some(latency_ms);
                 self.copes = self.in_flight / trial.instances;
                 return false;
@@ -264,6 +318,7 @@ impl Pace {
     pub(super) fn try_more(&mut self, seen: &Seen) {
         let latency_ms = self.latency(self.in_flight / self.used);
         self.trial = latency_ms.filter(|_| seen.serving > 0).map(|latency_ms| Trial {
+            wanted: seen.wanted,
             instances: self.used,
             a_second: self.a_second(),
             latency_ms,

@@ -1,35 +1,43 @@
-//! Tests whether a new release fails clearly more requests than the old one.
+//! Tests whether a new release fails clearly more requests than the old one, route by route.
 //!
 //! The test is repeated as requests arrive, so its significance level is far below the tolerated
 //! rate of false rollbacks. The simulation in `tests` checks both kinds of error.
 
 use std::collections::{BTreeMap, BTreeSet};
-
 use std::fmt;
+
+use rung_proto::outcome::Outcome;
+use rung_proto::trials::Arm;
 
 /// Pairs of a factor between the error rates and the significance level that it needs. Most of the
 /// tolerated risk goes to large differences, which must be found quickly.
-const LEVELS: [(f64, f64); 2] = [(8.0, 0.001), (1.5, 0.000_05)];
-/// A release with a lower error rate is never rolled back.
+const LEVELS: [(f64, f64); 2] = [(8.0, 0.000_5), (1.5, 0.000_02)];
+/// A route with a lower error rate causes no rollback.
 const MIN_ERROR_RATE: f64 = 0.02;
 /// A release passes early once it has served this many requests with at most 1% errors.
 const CLEAN_REQUESTS: u64 = 100;
+/// Before a rollback, the old release must have served this many requests of each route that has
+/// this share of the traffic.
+const MIN_TRIALS: u64 = 3;
+const MIN_SHARE: f64 = 0.02;
+/// The longest that a request can be open before the access log shows it.
+const UNLOGGED_MS: u64 = 5_000;
+/// A route is slower if its median latency has grown by this factor and this time.
+const SLOWER: (u64, u64) = (5, 250_000);
 
-/// The outcome of one request.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Sample {
-    /// Only requests that could equally have gone to the new release.
-    Old {
-        node: u64,
-        has_failed: bool,
-    },
-    New {
-        instance: u64,
-        node: u64,
-        has_failed: bool,
-        is_compared: bool,
-        is_warming_up: bool,
-    },
+/// One request.
+#[derive(Clone, Debug)]
+pub(super) struct Sample {
+    pub route: String,
+    pub outcome: Outcome,
+    /// `None` for a request from before the deploy.
+    pub arm: Option<Arm>,
+    pub instance: u64,
+    pub node: u64,
+    pub is_warming_up: bool,
+    /// The time since it arrived, and how long the instance took.
+    pub age_ms: u64,
+    pub service_us: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -44,9 +52,20 @@ impl Counts {
         self.errors += u64::from(has_failed);
     }
 
+    fn plus(self, other: Counts) -> Counts {
+        Counts { requests: self.requests + other.requests, errors: self.errors + other.errors }
+    }
+
     fn exceeds(self, old: Counts) -> bool {
         let level = LEVELS.iter().find(|(factor, _)| self.rate() >= old.rate() * factor);
         level.is_some_and(|(_, significance)| p_value(self, old) < *significance)
+    }
+
+    /// A weaker test, for a warning and against a rollback.
+    fn seems_to_exceed(self, other: Counts) -> bool {
+        self.errors >= MIN_TRIALS
+            && self.rate() >= other.rate() * 2.0 + 0.2
+            && p_value(self, other) < 0.01
     }
 
     fn rate(self) -> f64 {
@@ -60,61 +79,206 @@ impl fmt::Display for Counts {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// The requests of a route, before the deploy or on the new release.
+#[derive(Default)]
+struct Record {
+    failures: Counts,
+    client_errors: Counts,
+    has_hangs: bool,
+    service_us: Vec<u64>,
+}
+
+impl Record {
+    fn add(&mut self, sample: &Sample) {
+        self.failures.add(sample.outcome.is_failure());
+        self.client_errors.add(sample.outcome == Outcome::ClientError);
+        self.has_hangs |= sample.outcome.is_failure() && sample.outcome != Outcome::ServerError;
+        self.service_us.extend((sample.outcome == Outcome::Served).then_some(sample.service_us));
+    }
+
+    fn median_us(&self) -> Option<u64> {
+        let mut times = self.service_us.clone();
+        times.sort_unstable();
+        times.get(times.len() / 2).copied().filter(|_| times.len() >= 10)
+    }
+}
+
+/// The requests that could equally have gone to either release.
+#[derive(Default)]
+struct Trial {
+    new: Counts,
+    old: Counts,
+    by_node: BTreeMap<u64, Counts>,
+}
+
+impl Trial {
+    fn add(&mut self, sample: &Sample, is_old: bool) {
+        let has_failed = sample.outcome.is_failure();
+        if is_old {
+            return self.old.add(has_failed);
+        }
+        self.new.add(has_failed);
+        self.by_node.entry(sample.node).or_default().add(has_failed);
+    }
+
+    /// The errors on a `suspect` node may be the node's fault.
+    fn is_lost(&self, is_suspect: impl Fn(u64) -> bool) -> bool {
+        let Self { new, old, by_node } = self;
+        let fails_without = |(_, node): (_, &Counts)| {
+            Counts { requests: new.requests - node.requests, errors: new.errors - node.errors }
+                .exceeds(*old)
+        };
+        new.rate() >= MIN_ERROR_RATE
+            && new.exceeds(*old)
+            && by_node.iter().filter(|(node, _)| is_suspect(**node)).all(fails_without)
+    }
+}
+
+#[derive(Default)]
+struct Route {
+    before: Record,
+    after: Record,
+    trial: Trial,
+    /// Uncompared requests that have been open for long.
+    stuck: Vec<Sample>,
+}
+
+impl Route {
+    /// How it has become worse since before the deploy.
+    fn regression(&self) -> Option<String> {
+        let (before, after) = (&self.before, &self.after);
+        let (client_errors, earlier) = (after.client_errors, before.client_errors);
+        if after.failures.seems_to_exceed(before.failures) {
+            Some(format!(
+                "{}, and {} of {} before",
+                after.failures, before.failures.errors, before.failures.requests
+            ))
+        } else if client_errors.seems_to_exceed(earlier) {
+            Some(format!(
+                "{} of {} requests got a 4xx status, and {} of {} before",
+                client_errors.errors, client_errors.requests, earlier.errors, earlier.requests
+            ))
+        } else {
+            let (now, then) = after.median_us().zip(before.median_us())?;
+            (now >= (then * SLOWER.0).max(then + SLOWER.1)).then(|| {
+                format!("the median takes {} ms, and {} ms before", now / 1_000, then / 1_000)
+            })
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Comparison {
     /// All requests of the new release.
     pub total: Counts,
-    /// The requests that were compared.
+    /// The compared requests of the routes that the new release has lost.
     pub new: Counts,
     pub old: Counts,
     pub is_worse: bool,
+    /// The routes on which the old release does worse now, as after a migration.
+    pub broken_by_rollback: Vec<String>,
+    /// The routes on which the old release has not been tried enough to know.
+    pub untried: Vec<String>,
+    /// The routes that are worse than before the deploy, each with its figures.
+    pub regressions: Vec<String>,
+    /// Like `total`, without the routes that mostly failed before the deploy.
+    expected: Counts,
 }
 
 impl Comparison {
     /// `samples` are in the order of time. The new release runs on so many `nodes`.
-    pub(super) fn of(samples: impl Iterator<Item = Sample>, nodes: usize) -> Self {
-        let (mut total, mut new, mut old) = <(Counts, Counts, Counts)>::default();
-        let mut by_node: BTreeMap<u64, Counts> = BTreeMap::new();
+    pub(super) fn of<'a>(samples: impl Iterator<Item = &'a Sample>, nodes: usize) -> Self {
+        let (mut routes, mut all) = (BTreeMap::<&str, Route>::new(), Trial::default());
         let [mut used, mut warm, mut paired] = <[BTreeSet<u64>; 3]>::default();
         let mut is_cold_start = false;
         for sample in samples {
-            match sample {
-                // Both releases lose the same period, or a later burst would weigh more on one.
-                Sample::Old { .. } if is_cold_start => {}
-                Sample::Old { node, has_failed } => {
-                    old.add(has_failed);
-                    paired.insert(node);
+            let route = routes.entry(&sample.route).or_default();
+            let Some(arm) = sample.arm else {
+                route.before.add(sample);
+                continue;
+            };
+            if arm == Arm::ComparedOld {
+                paired.insert(sample.node);
+            } else {
+                route.after.add(sample);
+                let is_early = used.insert(sample.instance) || sample.is_warming_up;
+                if !sample.outcome.is_failure() {
+                    warm.insert(sample.instance);
                 }
-                Sample::New { instance, node, has_failed, is_compared, is_warming_up } => {
-                    total.add(has_failed);
-                    let is_early = used.insert(instance) || is_warming_up;
-                    if !has_failed {
-                        warm.insert(instance);
-                    }
-                    is_cold_start = is_early && !warm.contains(&instance);
-                    if is_compared && !is_cold_start {
-                        new.add(has_failed);
-                        by_node.entry(node).or_default().add(has_failed);
-                    }
-                }
+                is_cold_start = is_early && !warm.contains(&sample.instance);
+            }
+            // Quick errors reach the log before hangs do, and would look worse for that time.
+            let is_too_recent = route.before.has_hangs && sample.age_ms < UNLOGGED_MS;
+            // Both releases lose the same period, or a later burst would weigh more on one.
+            if arm != Arm::New && !is_cold_start && !is_too_recent {
+                route.trial.add(sample, arm == Arm::ComparedOld);
+                all.add(sample, arm == Arm::ComparedOld);
+            } else if sample.outcome == Outcome::Overdue && sample.age_ms > UNLOGGED_MS + 2_000 {
+                route.stuck.extend((arm == Arm::New).then(|| sample.clone()));
             }
         }
-        // The errors on a node without the old release may be the node's fault.
-        by_node.retain(|node, _| !paired.contains(node));
-        let fails_without = |node: &Counts| {
-            let rest =
-                Counts { requests: new.requests - node.requests, errors: new.errors - node.errors };
-            rest.exceeds(old)
-        };
-        let is_worse = total.rate() >= MIN_ERROR_RATE
-            && new.exceeds(old)
-            && (nodes < 2 || by_node.values().all(fails_without));
-        Self { total, new, old, is_worse }
+        // A release whose few workers all hang gets no compared request.
+        for route in routes.values_mut().filter(|route| route.after.service_us.is_empty()) {
+            route.stuck.iter().for_each(|sample| route.trial.add(sample, false));
+        }
+        Self::summarize(&routes, &all, |node| nodes > 1 && !paired.contains(&node))
     }
 
-    pub(super) fn is_clean(&self) -> bool {
-        self.total.requests >= CLEAN_REQUESTS && self.total.errors * 100 <= self.total.requests
+    fn summarize(
+        routes: &BTreeMap<&str, Route>,
+        all: &Trial,
+        is_suspect: impl Fn(u64) -> bool,
+    ) -> Self {
+        let mut result = Self::default();
+        let total: u64 = routes.values().map(|route| route.after.failures.requests).sum();
+        for (name, route) in routes {
+            let (after, trial) = (route.after.failures, &route.trial);
+            result.total = result.total.plus(after);
+            if route.before.failures.rate() < 0.5 {
+                result.expected = result.expected.plus(after);
+            }
+            if trial.is_lost(&is_suspect) {
+                (result.new, result.old) = (result.new.plus(trial.new), result.old.plus(trial.old));
+                result.is_worse = true;
+            }
+            let is_common = after.requests as f64 >= total as f64 * MIN_SHARE;
+            let is_served = after.requests >= MIN_TRIALS && after.rate() < 0.5;
+            let is_unsure = trial.old.requests < MIN_TRIALS
+                || (trial.old.errors > 0 && trial.old.requests < 3 * MIN_TRIALS);
+            if trial.old.seems_to_exceed(after) {
+                result.broken_by_rollback.push((*name).to_owned());
+            } else if is_common && is_served && is_unsure {
+                result.untried.push((*name).to_owned());
+            }
+            result.regressions.extend(route.regression().map(|how| format!("{name}: {how}")));
+        }
+        if !result.is_worse && all.is_lost(&is_suspect) {
+            (result.new, result.old, result.is_worse) = (all.new, all.old, true);
+        }
+        result
     }
+
+    /// `None` while the watch continues. No release passes before `may_pass`.
+    pub(super) fn decision(&self, may_pass: bool, is_over: bool) -> Option<Decision> {
+        let Counts { requests, errors } = self.expected;
+        let is_clean = requests >= CLEAN_REQUESTS && errors * 100 <= requests;
+        if self.is_worse && !self.broken_by_rollback.is_empty() {
+            Some(Decision::Warn)
+        } else if self.is_worse {
+            (is_over || self.untried.is_empty()).then_some(Decision::RollBack)
+        } else if !self.regressions.is_empty() {
+            is_over.then_some(Decision::Warn)
+        } else {
+            (is_over || (may_pass && is_clean)).then_some(Decision::Pass)
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Decision {
+    RollBack,
+    Warn,
+    Pass,
 }
 
 /// Fisher's exact test: the probability that chance gives `new` at least its share of the errors.

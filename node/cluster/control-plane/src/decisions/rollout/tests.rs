@@ -79,11 +79,9 @@ impl World {
     fn judge(&mut self) -> OperationRecord {
         let state = self.machine.state.clone();
         let watching = watching(&state).next().expect("a running watch");
-        let until_ms = watching.baseline_ms().map_or(0, |(_, until_ms)| until_ms);
-        let (before, during) =
-            self.requests.split_at(self.requests.partition_point(|it| it.at_ms <= until_ms));
-        let recent = if until_ms == 0 { during } else { &self.requests };
-        let update = match watching.judge(recent, before, &state, &self.view) {
+        let until_ms = watching.baseline_ms().1;
+        let before = &self.requests[..self.requests.partition_point(|it| it.at_ms <= until_ms)];
+        let update = match watching.judge(&self.requests, before, &state, &self.view) {
             Verdict::Undecided => None,
             Verdict::Update(update) => Some(update),
             Verdict::Worse(comparison) => {
@@ -132,7 +130,7 @@ fn a_good_release_passes_early_and_then_the_old_instance_stops() {
     assert!(has_standby(app, state));
     assert_eq!((world.releases(), serving_release(app, state)), (vec![1, 2], Some(2)));
     world.serve(2, 99, 200, false);
-    world.view.now_ms += WARM_UP_MS;
+    world.view.now_ms += MIN_WATCH_MS;
     assert_eq!(world.judge().state, OperationState::Running);
     world.serve(2, 1, 200, false);
     assert_eq!(world.judge().state, OperationState::Done);
@@ -169,9 +167,22 @@ fn a_release_stays_if_the_old_one_fails_as_much() {
 fn a_release_that_replaces_its_instances_only_causes_a_warning() {
     let mut world = watched(|manifest| manifest.web.strategy = rung_bundle::Strategy::Replace);
     world.serve(2, 20, 500, false);
+    world.view.now_ms += MIN_WATCH_MS;
     let deploy = world.judge();
     assert_eq!((deploy.state, world.releases()), (OperationState::Done, vec![2]));
-    assert!(deploy.steps.last().unwrap().note.starts_with("warning: shop release 2 fails more"));
+    assert!(deploy.steps.last().unwrap().note.starts_with("warning: shop release 2 does worse"));
+}
+
+#[test]
+fn client_errors_cause_a_warning_that_names_the_route() {
+    let mut world = watched(|_| {});
+    world.serve(2, 200, 404, false);
+    world.view.now_ms += MIN_WATCH_MS;
+    assert_eq!(world.judge().state, OperationState::Running);
+    world.view.now_ms += MAX_WATCH_MS;
+    let deploy = world.judge();
+    assert_eq!((deploy.state, world.releases()), (OperationState::Done, vec![2]));
+    assert!(deploy.steps.iter().any(|it| it.note.contains("/: 200 of 200 requests got a 4xx")));
 }
 
 #[test]

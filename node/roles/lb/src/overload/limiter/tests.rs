@@ -195,11 +195,16 @@ fn the_round_trip_to_a_distant_instance_is_no_congestion() {
 }
 
 #[test]
-fn only_a_server_that_has_never_closed_a_probe_loses_its_limit() {
-    let (mut ignoring, mut hung, mut known) = <(Limiter, Limiter, Limiter)>::default();
-    ignoring.timed_out(reading(4, 50, 10_000));
-    hung.timed_out(reading(4, 0, 10_000));
-    known.returned(reading(1, 0, 1));
-    known.timed_out(reading(4, 50, 10_000));
-    assert_eq!([ignoring, hung, known].map(|it| it.is_disabled()), [true, false, false]);
+fn an_overtaken_probe_leaves_the_limit_unless_none_has_ever_returned() {
+    let (mut ignoring, mut known) = <(Limiter, Limiter)>::default();
+    known.returned(reading(8, 0, 1));
+    for limiter in [&mut ignoring, &mut known] {
+        for _ in 0..MAX_IGNORED {
+            limiter.start(8, ms(0));
+            limiter.pending(reading(8, 8, 300));
+            limiter.overtaken();
+        }
+    }
+    assert!(ignoring.is_disabled());
+    assert_eq!((known.limit(), known.is_congested()), (16, false));
 }

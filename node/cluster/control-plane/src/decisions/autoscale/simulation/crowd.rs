@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use rung_proto::NodeId;
 
 use super::{Group, Processes, STEP_MS};
-use crate::decisions::autoscale::{Balancer, Load, Requests};
+use crate::decisions::autoscale::{Balancer, Load, Requests, Sessions};
 
 /// Each instance serves one request at a time.
 const SERVICE_MS: u64 = 500;
@@ -15,6 +15,7 @@ struct Site {
     group: Group,
     /// Only so many instances can work at the same time, as with a shared database.
     max_parallel: usize,
+    sessions_each: u32,
     /// When each instance is ready, and the arrival and end of its request.
     instances: Vec<(u64, Option<(u64, u64)>)>,
     queue: VecDeque<u64>,
@@ -29,6 +30,7 @@ impl Site {
         Self {
             group: Group::new("2..100", None, 1_000),
             max_parallel,
+            sessions_each: 0,
             instances: vec![(0, None); 2],
             queue: VecDeque::new(),
             arrivals: 0,
@@ -64,10 +66,18 @@ impl Site {
         report.queued = self.queue.len() as u64;
         report.in_flight = report.queued + self.instances.iter().flat_map(|it| it.1).count() as u64;
         let (starting, serving) = ((self.instances.len() - serving) as u32, serving as u32);
+        let sessions = Some(Sessions { used: serving * self.sessions_each, max: 200 });
         self.group.step(Processes { starting, serving, failing: 0 }, |at_ms| {
             let (balancers, serving) =
                 (vec![report.clone()], [("east".to_owned(), serving)].into());
-            Load::Requests(Some(Requests { at_ms, balancers, serving, warm: 0, are_movable: true }))
+            Load::Requests(Some(Requests {
+                at_ms,
+                balancers,
+                serving,
+                warm: 0,
+                are_movable: true,
+                sessions,
+            }))
         });
     }
 }
@@ -87,4 +97,25 @@ fn instances_stop_growing_when_they_do_not_shorten_the_queue() {
     site.run(60, 2);
     site.run(240, 40);
     assert!(site.group.peak() <= 12, "{:?}", site.group.changes);
+}
+
+#[test]
+fn a_step_that_adds_nothing_is_undone_and_tried_again_later() {
+    let mut site = Site::new(2);
+    site.run(60, 2);
+    site.run(30, 40);
+    assert_eq!((site.group.peak(), site.group.wanted), (6, 2), "{:?}", site.group.changes);
+    assert!(site.group.why().contains("bottleneck"), "{}", site.group.why());
+    site.max_parallel = usize::MAX;
+    site.run(120, 40);
+    assert_eq!(site.run(30, 40), 0, "{:?}", site.group.changes);
+}
+
+#[test]
+fn instances_do_not_outgrow_the_connections_of_the_database() {
+    let mut site = Site { sessions_each: 16, ..Site::new(usize::MAX) };
+    site.run(60, 2);
+    site.run(120, 40);
+    assert_eq!(site.group.peak(), 10, "{:?}", site.group.changes);
+    assert!(site.group.why().contains("160 of 200"), "{}", site.group.why());
 }

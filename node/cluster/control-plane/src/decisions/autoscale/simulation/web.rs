@@ -136,7 +136,14 @@ impl App {
         let balancers = if is_reported { self.balancers() } else { Vec::new() };
         let before = self.group.wanted;
         self.group.step(processes, |at_ms| {
-            Load::Requests(Some(Requests { at_ms, balancers, serving, warm: 0, are_movable: true }))
+            Load::Requests(Some(Requests {
+                at_ms,
+                balancers,
+                serving,
+                warm: 0,
+                are_movable: true,
+                sessions: None,
+            }))
         });
         let Group { memory, wanted, now_ms, .. } = &mut self.group;
         if now_ms.is_multiple_of(LOOK_MS)

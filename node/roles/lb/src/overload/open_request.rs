@@ -1,0 +1,116 @@
+//! Follows a request from the moment it is sent until its response head, and decides its outcome
+//! if the client does not wait for that.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
+
+use super::admission::MIN_PATIENCE_MS;
+use super::slots::Slot;
+use super::window::{Entry, RouteKey};
+use crate::instance::InFlight;
+use crate::route::App;
+use crate::shared::Shared;
+use crate::upstream::Connection;
+
+/// A request hangs once it has taken this long, and ten times as long as usual.
+const HANG: Duration = Duration::from_secs(4);
+
+pub(crate) struct OpenRequest {
+    app: Arc<App>,
+    entry: Entry,
+    slot: Option<Slot>,
+    /// The time of an upload depends on the client, so the window ignores it.
+    is_measured: bool,
+}
+
+impl OpenRequest {
+    pub fn new(
+        app: &Arc<App>,
+        route: RouteKey,
+        mut slot: Option<Slot>,
+        is_measured: bool,
+        sent_at: Instant,
+    ) -> Self {
+        let granted = slot.as_mut().filter(|_| is_measured).and_then(|it| it.grant.entry.take());
+        let sent_ms = app.lasting.queue.ms(sent_at);
+        let entry = granted.unwrap_or(Entry { sent_ms, number: 0, route });
+        Self { app: Arc::clone(app), entry, slot, is_measured }
+    }
+
+    /// Called periodically while it waits. Returns whether it hangs.
+    pub fn wait(&mut self, waited: Duration) -> bool {
+        if !self.is_measured || (self.entry.number != 0 && waited < HANG) {
+            return false;
+        }
+        let usual = self.app.lasting.queue.edit(|admission, _| {
+            if self.entry.number == 0 {
+                self.entry = admission.window.enter(self.entry.route, self.entry.sent_ms);
+            }
+            admission.window.usual(self.entry.route)
+        });
+        usual.is_some_and(|usual| waited >= HANG.max(usual * 10))
+    }
+
+    /// Reports that the client has left. Returns whether it did so because the request was late.
+    pub fn leave(&self, client: IpAddr, waited: Duration) -> bool {
+        let is_patient = waited >= Duration::from_millis(MIN_PATIENCE_MS);
+        let queue = &self.app.lasting.queue;
+        self.is_measured
+            && is_patient
+            && queue.edit(|admission, now_ms| admission.left_in_flight(client, self.entry, now_ms))
+    }
+
+    pub fn respond(mut self, is_served: bool, now: Instant) {
+        let queue = &self.app.lasting.queue;
+        if let Some(slot) = &self.slot {
+            slot.set_answered();
+        }
+        if self.is_measured && (self.entry.number != 0 || queue.takes_sample(now)) {
+            queue.edit(|admission, now_ms| admission.respond(self.entry, is_served, now_ms));
+            self.entry.number = 0;
+            queue.dispatch_all(&self.app);
+        }
+    }
+
+    /// Closes the connection of a canceled request.
+    pub fn cancel(mut self, connection: Box<Connection>) {
+        if let Some(slot) = self.slot.take() {
+            slot.abandon(connection);
+        }
+    }
+
+    /// Waits for the response to an abandoned request, because the instance is still working on it.
+    pub fn outlive_client(
+        self,
+        shared: &Arc<Shared>,
+        at: InFlight,
+        mut connection: Box<Connection>,
+        until: Instant,
+    ) {
+        let shared = Arc::clone(shared);
+        tokio::spawn(async move {
+            while Instant::now() < until {
+                match timeout(Duration::from_secs(1), connection.stream.read(&mut [0; 1])).await {
+                    Ok(Ok(1)) => {
+                        shared.report_response(&at.instance, Instant::now());
+                        return self.respond(false, Instant::now());
+                    }
+                    Ok(_) => return,
+                    Err(_) => shared.report_waiting(&at.instance),
+                }
+            }
+        });
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        if self.entry.number != 0 {
+            self.app.lasting.queue.edit(|admission, _| admission.window.remove(self.entry));
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Runs the limiter and the queue on generated sites, and compares each with the queue turned off.
+
+mod model;
+mod sites;
+
+use self::model::run;
+use self::sites::{CROWD_END, CROWD_START, Site};
+
+fn sites() -> usize {
+    if std::env::var_os("RUNG_TEST_LONG").is_some() { 500 } else { 40 }
+}
+
+/// The design was tuned on the sites from 0 and from 100,000.
+fn first_seed() -> u64 {
+    std::env::var("RUNG_TEST_SEED").map_or(0, |seed| seed.parse().expect("a number"))
+}
+
+#[test]
+fn a_healthy_site_loses_no_request_to_the_queue() {
+    let healthy = (first_seed()..).map(|seed| (seed, Site::generate(seed, false))).filter(
+        |(_, (site, all))| {
+            let latencies = run(site, all, false);
+            all.iter().zip(latencies).all(|(it, took)| took.is_some_and(|ms| ms <= it.patience / 2))
+        },
+    );
+    let harmed =
+        healthy.take(sites()).filter(|(_, (site, all))| run(site, all, true).contains(&None));
+    let seeds = Vec::from_iter(harmed.map(|(seed, _)| seed));
+    println!("{} of {} healthy sites lost a request", seeds.len(), sites());
+    assert!(seeds.is_empty(), "{seeds:?}");
+}
+
+/// The share of the workers' time that served a client, from 30 s into the crowd.
+fn useful_share(seed: u64, has_queue: bool) -> f64 {
+    let (site, requests) = Site::generate(seed, true);
+    let period = CROWD_START + 30_000..CROWD_END;
+    let served = requests.iter().zip(run(&site, &requests, has_queue)).filter(|(it, took)| {
+        it.needs_worker && took.is_some_and(|ms| period.contains(&(it.at + ms)))
+    });
+    let paused =
+        site.pauses.iter().map(|(start, end, _)| end.saturating_sub(period.start.max(*start)));
+    let time = site.pools() as u64 * (period.end - period.start) - paused.sum::<u64>();
+    served.map(|(it, _)| it.takes).sum::<u64>() as f64 / (time * site.workers as u64) as f64
+}
+
+#[test]
+fn an_overloaded_site_keeps_most_of_its_capacity() {
+    let seeds = || (first_seed()..).take(sites());
+    let count = |has_queue| seeds().filter(|it| useful_share(*it, has_queue) >= 0.85).count();
+    let (on, off) = (count(true), count(false));
+    println!(
+        "of {} overloaded sites, {on} reach 85% of capacity, and {off} without the queue",
+        sites()
+    );
+    // This guards the current result. The target of 95% is not reached.
+    assert!(on * 100 >= sites() * 90);
+}
