@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rung_consensus::Group;
 use rung_control_plane::databases::{
-    Blobs, MemberStep, Seen, Wanted, best_voters, copies, member_step,
+    Blobs, MemberStep, Seen, Wanted, acting_witness, best_voters, copies, member_step,
 };
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::upgrade::preferred_primary;
@@ -34,7 +34,8 @@ pub fn next_step(
     let status = status.borrow();
     let preferred = preferred_primary(shard, state, view);
     let voters = best_voters(shard, Some(me), &status.voters, state);
-    let wanted = Wanted { copies: copies(shard, state), witness: shard.witness, voters, preferred };
+    let witness = acting_witness(shard, &status.voters, state, view);
+    let wanted = Wanted { copies: copies(shard, state), witness, voters, preferred };
     let all: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
     let copy = |node: &NodeId| view.copy(*node, shard.group);
     let blobs = Blobs::of(shard, state, view);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::soft::CopyKind;
 use rung_proto::{GroupId, NodeId, Role};
 
-use crate::queries::databases::{SETTLED_MS, copies};
+use crate::queries::databases::{SETTLED_MS, acting_witness, copies};
 use crate::queries::roles;
 use crate::queries::storage::is_on_probation;
 use crate::queries::view::View;
@@ -170,7 +170,8 @@ impl<'a> Witnesses<'a> {
         Self { state, view, candidates, data_centers, counts }
     }
 
-    /// A witness stays unless it is lost and can be replaced, or a data center without a replica could have it.
+    /// A witness stays unless it is lost and can be replaced, or a data center without a replica
+    /// could have it.
     pub fn choose(&mut self, shard: &ShardRecord, role: Role) -> Option<NodeId> {
         let replicas = copies(shard, self.state);
         let staying = replicas.difference(&shard.placement.leaving);
@@ -197,9 +198,9 @@ impl<'a> Witnesses<'a> {
         else {
             // An absent voter keeps its vote until another node can take it.
             let voters = self.view.primary(shard.group).into_iter().flat_map(|it| &it.1.voters);
-            let mut absent = shard.witness.iter().chain(voters).filter_map(|node| nodes.get(node));
+            let acting = acting_witness(shard, &voters.copied().collect(), self.state, self.view);
             let may_vote = |it: &&NodeRecord| !it.draining && !replicas.contains(&it.id);
-            return absent.find(|it| may_vote(it) && !self.view.is_up(it.id)).map(|it| it.id);
+            return nodes.get(&acting?).filter(may_vote).map(|it| it.id);
         };
         let best = best.id;
         *self.counts.entry(best).or_default() += 1;

@@ -50,6 +50,25 @@ pub fn copies(shard: &ShardRecord, state: &State) -> BTreeSet<NodeId> {
     recorded.iter().copied().filter(|node| state.nodes.contains_key(node)).collect()
 }
 
+/// The witness of a shard whose group has these `voters`. Until a shard with two replicas is
+/// assigned one, an absent voter keeps the third vote.
+pub fn acting_witness(
+    shard: &ShardRecord,
+    voters: &BTreeSet<NodeId>,
+    state: &State,
+    view: &View,
+) -> Option<NodeId> {
+    let replicas = copies(shard, state);
+    let is_absent = |node: &NodeId| {
+        replicas.len() == 2
+            && !replicas.contains(node)
+            && !view.is_up(*node)
+            && state.nodes.get(node).is_some_and(|record| !record.draining)
+    };
+    let assigned = shard.witness.filter(|node| !replicas.contains(node));
+    assigned.or_else(|| voters.iter().copied().find(is_absent)).or(shard.witness)
+}
+
 /// The owners of a role that are still part of the cluster.
 pub(crate) fn owners_in_cluster(role: Role, state: &State) -> BTreeSet<NodeId> {
     let owners = state.role(role).owners;

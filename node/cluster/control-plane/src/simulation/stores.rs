@@ -8,7 +8,7 @@ use rung_proto::soft::{
 
 use super::*;
 use crate::decisions::databases::{MemberStep, Seen, Wanted, member_step, postgres};
-use crate::queries::databases::{best_voters, copies};
+use crate::queries::databases::{acting_witness, best_voters, copies};
 use crate::queries::upgrade::preferred_primary;
 use crate::state::{DatabaseRecord, ShardRecord, SlotRanges};
 
@@ -149,6 +149,7 @@ impl Group {
                 .or_else(|| postgres::next_step(&copies, &group));
         }
         let (able, best) = (&current & &copies, best_voters(shard, Some(me), &voters, state));
+        let witness = acting_witness(shard, &voters, state, &world.heard);
         let seen = Seen {
             voters,
             learners,
@@ -158,7 +159,7 @@ impl Group {
             able,
             ..Seen::default()
         };
-        member_step(me, &Wanted { copies, witness: shard.witness, voters: best, preferred }, &seen)
+        member_step(me, &Wanted { copies, witness, voters: best, preferred }, &seen)
     }
 
     fn is_idle(&self, shard: &ShardRecord, world: &World) -> bool {

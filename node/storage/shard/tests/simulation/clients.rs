@@ -317,7 +317,13 @@ impl Client {
         let first = move |executor: &mut Executor, _: &Turn| {
             let connection = executor.connection();
             let place = take_place(connection, id).map_err(sql)?;
-            takes.store(place, Ordering::Relaxed);
+            // A rehearsal repeats this on a snapshot after the writer has, and only snapshots
+            // never spill.
+            let spill =
+                connection.pragma_query_value(None, "cache_spill", |row| row.get::<_, i64>(0));
+            if spill.map_err(sql)? != 0 {
+                takes.store(place, Ordering::Relaxed);
+            }
             Ok((place, look(connection).map_err(sql)?.places))
         };
         // Each is tried, whatever others have come to.

@@ -282,12 +282,12 @@ impl Pace {
     /// copes.
     fn is_slow(&mut self, seen: &Seen, latency_ms: f64, each: f64, settled: bool) -> bool {
         let allowed_ms = allowed(seen, self.alone_ms.unwrap_or(latency_ms));
-        if latency_ms <= allowed_ms {
-            self.copes = self.copes.max(each);
+        let is_slow = latency_ms > allowed_ms;
+        self.copes = if is_slow { each * allowed_ms / latency_ms } else { self.copes.max(each) };
+        // Under overload, the requests that are served can be fast.
+        if !is_slow && self.overload().is_none() {
             self.trial = None;
-            return false;
         }
-        self.copes = each * allowed_ms / latency_ms;
         if let Some(trial) = self.trial
             && settled
         {
@@ -303,7 +303,7 @@ impl Pace {
                 return false;
             }
         }
-        true
+        is_slow
     }
 
     /// Whether requests reach more instances, which answer neither more of them nor sooner.

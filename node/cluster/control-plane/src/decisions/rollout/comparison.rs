@@ -230,10 +230,13 @@ impl Comparison {
         is_suspect: impl Fn(u64) -> bool,
     ) -> Self {
         let mut result = Self::default();
-        let total: u64 = routes.values().map(|route| route.after.failures.requests).sum();
+        let sum = |of: fn(&Route) -> Counts| {
+            routes.values().map(of).fold(Counts::default(), Counts::plus)
+        };
+        let earlier = sum(|route| route.before.failures);
+        result.total = sum(|route| route.after.failures);
         for (name, route) in routes {
             let (after, trial) = (route.after.failures, &route.trial);
-            result.total = result.total.plus(after);
             if route.before.failures.rate() < 0.5 {
                 result.expected = result.expected.plus(after);
             }
@@ -241,8 +244,12 @@ impl Comparison {
                 (result.new, result.old) = (result.new.plus(trial.new), result.old.plus(trial.old));
                 result.is_worse = true;
             }
-            let is_common = after.requests as f64 >= total as f64 * MIN_SHARE;
-            let is_served = after.requests >= MIN_TRIALS && after.rate() < 0.5;
+            let is_common = (route.before.failures.requests + after.requests) as f64
+                >= (earlier.requests + result.total.requests) as f64 * MIN_SHARE;
+            let is_served = match after.requests {
+                MIN_TRIALS.. => after.rate() < 0.5,
+                _ => after.errors == 0 && result.total.rate() < 0.75,
+            };
             let is_unsure = trial.old.requests < MIN_TRIALS
                 || (trial.old.errors > 0 && trial.old.requests < 3 * MIN_TRIALS);
             if trial.old.seems_to_exceed(after) {
