@@ -220,6 +220,7 @@ fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader()
 #[ignore = "long"]
 fn a_reverted_cluster_begins_new_chains_and_the_old_ones_stay_restorable() {
     let mut site = Site::start();
+    site.ctl(&["scale", "web", "2"]).expect(0);
     let nodes = site.cluster.running();
     let while_stopped = |site: &mut Site, script: &str| {
         nodes.iter().for_each(|node| assert_eq!(site.cluster.stop(node), Some(0)));

@@ -290,7 +290,8 @@ impl Handle {
             let is_same = matches!(performed, Ok(Performed::Same(..)));
             (performed, is_same)
         };
-        match self.run_judged(until, cancel, work).await?? {
+        let performed = self.run_judged(until, cancel, work).await??;
+        match performed {
             Performed::Same(result, steps) => {
                 self.steps = Some(Box::new(steps));
                 Ok(result)

@@ -1,7 +1,6 @@
 //! The findings about storage faults: the node, the cause, and what Rung did.
 
 use std::net::SocketAddr;
-
 use std::time::Duration;
 
 use rung_proto::api::{Finding, Severity};

@@ -78,7 +78,8 @@ impl<R: 'static> Rehearsal<R> {
         let is_same = |other: &R| outcome(other) == outcome(&result);
         let run = |executor: &mut Executor| work(executor, &Turn::new(true));
         let actual = with_tape(executor, &done.tape, is_same, run);
-        if let Some(different) = actual.map_err(|error| sqlite_error(&error))? {
+        let actual = actual.map_err(|error| sqlite_error(&error))?;
+        if let Some(different) = actual {
             return Ok(Performed::Different(different));
         }
         draft.note(trial, false, (&result, done), work);
