@@ -483,7 +483,7 @@ impl Service for SqlService {
             .with_interval(BETWEEN_PROBES)
             .with_retries(UNANSWERED_PROBES);
         if SockRef::from(&stream).set_tcp_keepalive(&probes).is_ok() {
-            wire::serve(Arc::clone(&self.shared), stream, login, self.require_tls).await;
+            Box::pin(wire::serve(Arc::clone(&self.shared), stream, login, self.require_tls)).await;
         }
     }
 }
