@@ -220,7 +220,6 @@ fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader()
 #[ignore = "long"]
 fn a_reverted_cluster_begins_new_chains_and_the_old_ones_stay_restorable() {
     let mut site = Site::start();
-    site.ctl(&["scale", "web", "2"]).expect(0);
     let nodes = site.cluster.running();
     let while_stopped = |site: &mut Site, script: &str| {
         nodes.iter().for_each(|node| assert_eq!(site.cluster.stop(node), Some(0)));
@@ -228,8 +227,11 @@ fn a_reverted_cluster_begins_new_chains_and_the_old_ones_stay_restorable() {
             run(Command::new("sh").args(["-ec", script]).arg(data), SOON).expect(0);
         }
         nodes.iter().for_each(|node| site.cluster.restart(node));
-        until("the stores are back", SOON, || {
-            (site.ctl(&["can-lose", "1"]).code == 0).then_some(())
+        site.cluster.wait_serving("shop", 2);
+        let queue = site.cluster.queue_url(&site.node, "shop");
+        until("the queue and the bucket are back", SOON, || {
+            let has_queue = site.runtime.block_on(async { open_queue(&queue).await.is_ok() });
+            (has_queue && site.ctl(&["files", "ls", "shop:"]).code == 0).then_some(())
         });
     };
     let archive = site.path("archive");

@@ -35,6 +35,12 @@ impl Files {
         read_local(&shard, |db| Ok(meta::counters(db)?.newest)).await
     }
 
+    /// The local replica's record of [`Self::set_offsite_through`].
+    pub async fn offsite_through(&self, app: &str) -> Result<u64, BucketError> {
+        let shard = self.state(app).await?.local_shard()?;
+        read_local(&shard, |db| Ok(meta::counters(db)?.offsite)).await
+    }
+
     /// The stored blobs whose ids begin with a byte, including all that were committed before
     /// the call. It needs a local replica.
     pub async fn blobs_with_prefix(

@@ -88,7 +88,7 @@ pub(crate) struct Counters {
     /// The last sequence number.
     pub newest: u64,
     /// Blobs up to this sequence number are off site.
-    offsite: u64,
+    pub offsite: u64,
     /// The number of multipart uploads and their parts.
     unfinished: u64,
 }

@@ -290,7 +290,10 @@ impl Pool<'_, '_> {
         }
         // If the others have been drained or removed, lost replicas would block the quorum.
         let lost = chosen.iter().filter(|id| self.is_lost(**id)).count();
-        if !shard.is_postgres() && lost * 2 >= chosen.len() {
+        let witness = shard.record.witness.filter(|id| !chosen.contains(id));
+        let has_witness = chosen.len() == 2
+            && witness.is_some_and(|id| self.cluster.view.is_up(id) && !self.is_unwanted(id));
+        if !shard.is_postgres() && lost * 2 >= chosen.len() + usize::from(has_witness) {
             chosen.retain(|id| !self.is_lost(*id));
         }
         // Every PostgreSQL replica votes, and an even number tolerates no more failures.

@@ -88,7 +88,10 @@ impl BlobUploader {
         let bucket = Arc::clone(&self.bucket);
         if self.saved.is_none() {
             let saved: Progress = read_record(&bucket.folder, PROGRESS).await?;
-            bucket.progress.send_replace(saved.clone());
+            // A bucket that was reverted to a snapshot gives the later numbers to other blobs.
+            let known = bucket.files.offsite_through(&bucket.app).await.map_err(bucket_failure)?;
+            let through = saved.through.min(known);
+            bucket.progress.send_replace(Progress { through, ..saved.clone() });
             self.saved = Some(saved);
         }
         // Later blobs wait for the next call, so that a busy bucket does not starve its metadata.
