@@ -228,7 +228,10 @@ impl Pool<'_, '_> {
 
     fn claim(&self, shard: &Shard, node: usize, may_grow: bool) -> Option<Claim> {
         let (id, share) = (self.id(node), &self.shares[node]);
-        if !self.has_room(shard, node) {
+        // A lost member already has the data, even if its replacement has taken its place.
+        let is_lost_member =
+            shard.is_member(id) && shard.record.witness != Some(id) && self.is_lost(id);
+        if !self.has_room(shard, node) && !is_lost_member {
             return None;
         }
         match share.is_member || may_grow && share.is_open {
@@ -236,7 +239,7 @@ impl Pool<'_, '_> {
             true if shard.set.pinned.contains(&id) => Some(Claim::Pinned),
             true => Some(Claim::Pool),
             false if self.is_unwanted(id) => None,
-            false if self.is_lost(id) => shard.is_member(id).then_some(Claim::Lost),
+            false if self.is_lost(id) => is_lost_member.then_some(Claim::Lost),
             false => shard.is_postgres().then_some(Claim::Outside),
         }
     }
