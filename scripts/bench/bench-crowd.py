@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Offers more requests than a site can serve, through two load balancers with default settings.
 
-    scripts/bench/bench-crowd.py crowd [--plot docs/crowd.svg]   3 and 10 times the capacity
+    scripts/bench/bench-crowd.py crowd [--plot FILE]             3 and 10 times the capacity
     scripts/bench/bench-crowd.py visits                          whole visits of five requests
     scripts/bench/bench-crowd.py autoscale                       a tenfold crowd, with workers
     scripts/bench/bench-crowd.py normal                          70% load, and 2,000 long polls
