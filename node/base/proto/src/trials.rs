@@ -45,6 +45,7 @@ struct Trial {
     to_compare: u32,
     /// The failures among the compared requests, of the new and the old release.
     compared_failures: [u32; 2],
+    old_successes: u32,
 }
 
 impl Trial {
@@ -115,6 +116,7 @@ impl Trials {
             trial.compared_failures[usize::from(arm == Arm::ComparedOld)] += u32::from(has_failed);
         }
         if arm == Arm::ComparedOld {
+            trial.old_successes += u32::from(!has_failed);
             return;
         }
         trial.requests += 1;
@@ -129,7 +131,8 @@ impl Trials {
         let is_broken = trial.recent as u8 == u8::MAX;
         if has_failed && (is_new && is_frequent || is_broken) {
             trial.to_compare = COMPARED_REQUESTS;
-            if trial.has_lost(false) {
+            // If both always fail, chance alone can give the new release most of the failures.
+            if trial.has_lost(false) && trial.old_successes > trial.compared_failures[1] {
                 self.to_compare = 4 * COMPARED_REQUESTS;
             }
         }
@@ -176,6 +179,7 @@ mod tests {
         let mut trials = Trials::default();
         assert!(!trials.splits(2, FEED, 0));
         trials.record(FEED, Arm::New, true, 0);
+        trials.record(FEED, Arm::ComparedOld, false, 0);
         for _ in 0..DECISIVE_FAILURES {
             assert!(trials.splits(2, FEED, 0) && !trials.splits(2, PAGE, 0));
             trials.record(FEED, Arm::ComparedNew, true, 0);
