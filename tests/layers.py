@@ -1,4 +1,4 @@
-"""Checks the layers in ARCHITECTURE.md: between crates, and inside the control plane."""
+"""Checks the layers in ARCHITECTURE.md: between crates, and inside the control plane and PostgreSQL."""
 
 import json
 import re
@@ -27,6 +27,9 @@ MAX_ENTRIES = 12
 CONTROL_PLANE = ROOT / "node/cluster/control-plane/src"
 # From the bottom up. Each is a module of the control plane.
 MODULES = ["state", "apply", "queries", "decisions", "plans", "reconcile"]
+POSTGRES = ROOT / "node/roles/db/postgres/src"
+# The same for PostgreSQL. The crate's root defines the first two names.
+POSTGRES_PARTS = ["Problem", "SUPERUSER", "server", "failover", "backup", "citus", "proxy"]
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
 )
@@ -66,15 +69,14 @@ def production_code(source):
     return re.sub(r"^#\[cfg\(test\)\]\n[^\n]*mod \w+ \{$.*?^\}", "", code, flags=re.MULTILINE | re.DOTALL)
 
 
-def control_plane_modules(module=(), file=CONTROL_PLANE / "lib.rs"):
+def crate_modules(source, module=()):
     """The path and code of each module below the root that is compiled outside tests."""
-    code = production_code(file.read_text())
+    code = production_code((source / (("/".join(module) or "lib") + ".rs")).read_text())
     if module:
         yield module, code
     for attributes, name in re.findall(r"^((?:#\[.*\]\n)*)(?:pub\S* )?mod (\w+);", code, re.MULTILINE):
         if "#[cfg(test)]" not in attributes:
-            child = (*module, name)
-            yield from control_plane_modules(child, CONTROL_PLANE / ("/".join(child) + ".rs"))
+            yield from crate_modules(source, (*module, name))
 
 
 def relative_paths(code):
@@ -97,9 +99,9 @@ def relative_paths(code):
             yield from parse([], at)
 
 
-def upward_imports(module, code):
+def upward_imports(module, code, layers=MODULES):
     """The paths that lead to a higher layer, or to the crate's root and its re-exports."""
-    allowed = MODULES[: MODULES.index(module[0]) + 1]
+    allowed = layers[: layers.index(module[0]) + 1]
     for path in relative_paths(code):
         target = list(module)
         for name in path:
@@ -113,13 +115,13 @@ def upward_imports(module, code):
             yield f"{'::'.join(module)} uses {'::'.join(path)}"
 
 
-def upward_calls(modules):
+def upward_calls(modules, layers=MODULES):
     """Calls of methods that a higher layer adds to a type, which need no import.
 
     Methods are matched by name, unless the caller's layer or a lower one also defines that name.
     """
-    code = ["\n".join(text for module, text in modules if module[0] == name) for name in MODULES]
-    for index, name in enumerate(MODULES):
+    code = ["\n".join(text for module, text in modules if module[0] == name) for name in layers]
+    for index, name in enumerate(layers):
         lower, higher = "\n".join(code[: index + 1]), "\n".join(code[index + 1 :])
         types = set(re.findall(r"\b(?:struct|enum) (\w+)", lower))
         methods = set(re.findall(r"\bfn (\w+)", lower))
@@ -156,7 +158,7 @@ class Layers(unittest.TestCase):
 
 
 class ControlPlane(unittest.TestCase):
-    modules = tuple(control_plane_modules())
+    modules = tuple(crate_modules(CONTROL_PLANE))
 
     def test_every_module_is_in_a_layer(self):
         self.assertEqual({module[0] for module, _ in self.modules}, set(MODULES))
@@ -196,6 +198,17 @@ class ControlPlane(unittest.TestCase):
         lower = (("state",), "pub struct State;\nfn f(state: &State) { state.is_lost(); }")
         higher = (("queries",), "impl State {\n    pub fn is_lost(&self) {}\n}")
         self.assertEqual(list(upward_calls([lower, higher])), ["state calls State::is_lost"])
+
+
+class Postgres(unittest.TestCase):
+    modules = tuple(crate_modules(POSTGRES))
+
+    def test_every_module_is_in_a_part(self):
+        self.assertEqual({module[0] for module, _ in self.modules}, set(POSTGRES_PARTS[2:]))
+
+    def test_imports_and_calls_point_down(self):
+        imports = [it for pair in self.modules for it in upward_imports(*pair, POSTGRES_PARTS)]
+        self.assertEqual(imports + list(upward_calls(self.modules, POSTGRES_PARTS)), [])
 
 
 if __name__ == "__main__":

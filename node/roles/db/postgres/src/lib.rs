@@ -7,89 +7,57 @@
 //! connection that cannot log in as the superuser ([`connect_as_app`]).
 //!
 //! This crate knows neither the cluster nor who may connect.
+//!
+//! Its five parts are `server`, `failover`, `backup`, `citus` and `proxy`. Each imports only those
+//! before it, which `tests/layers.py` checks.
 
-mod access;
-mod account;
-mod archive;
-mod backoff;
+mod backup;
 pub mod citus;
-mod cluster;
-mod coordinator;
-mod dump;
-mod extensions;
-mod feedback;
-mod former;
-mod gate;
-mod home;
-mod install;
-mod lease;
-mod ledger;
-mod life;
-mod memory;
-#[cfg(feature = "simulation")]
-mod mistakes;
-mod moment;
-mod offsite;
-mod probe;
-mod process;
-mod protocol;
-pub mod reads;
-mod rejoin;
-mod relay;
-mod replayed;
-mod running;
-mod sealed;
+mod failover;
+mod proxy;
 mod server;
-mod session;
-mod settings;
-pub mod sharded;
-mod socket;
-mod spared;
-mod sql;
-mod statistics;
-mod step;
-mod timelines;
-mod told;
-mod traces;
-pub mod upgrade;
-mod when_woken;
-mod wire;
 
-pub use access::connect_as_app;
-pub use archive::{ArchiveOptions, Archived, archive};
-pub use cluster::{Cluster, Connection};
-pub use coordinator::{CoordinatorConfig, Group, coordinator};
-pub use dump::{dump, found, restore};
-pub use home::Home;
-pub use install::{Installation, OLDEST, installed};
-pub use lease::Lease;
-pub use ledger::{Entry, Ledger, Place, Term};
-pub use memory::pins::inspect_session;
-pub use memory::pooled::{ServerState, StatefulNames};
-#[cfg(feature = "simulation")]
-pub use mistakes::{Mistake, mistake};
-pub use moment::{Moments, moments, replay_archive};
-pub use offsite::{
+pub use backup::archive::{ArchiveOptions, Archived, archive};
+pub use backup::dump::{dump, found, restore};
+pub use backup::moment::{Moments, moments, replay_archive};
+pub use backup::offsite::{
     Cut, DownloadedBackup, OffsiteError, PositionProbe, SHARD_RETENTION_MARGIN_MS, ShardPoint,
     UploadOptions, UploadStatus, download, expire_cuts, fuzz_backup_listing, restorable_ranges,
     shard_folder, upload,
 };
-pub use probe::Probe;
-pub use protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
-pub use relay::{End, Relay, Turn};
-pub use replayed::{DataDirectory, Replayed};
-pub use sealed::Acceptance;
-pub use server::{NewDatabase, ServerConfig, ServerHandle};
-pub use session::{Begun, cancel, go_on, log_in, may_cancel, stateful_names};
-pub use settings::MAX_CONNECTIONS;
-pub use settings::tuning::ServerSettings;
-pub use socket::ServerSocket;
-pub use spared::{Found, Keep, Shelf};
-pub use statistics::{current_settings, data_bytes, has_stateful_functions, top_statements};
-pub use told::Told;
-pub use traces::Tie;
-pub use when_woken::when_woken;
-pub use wire::{CancelKey, ReservedSetting, Startup, error_code, is_one_request, parse_any};
+pub use backup::replayed::{DataDirectory, Replayed};
+pub use backup::upgrade;
+pub use failover::actor::{NewDatabase, ServerConfig, ServerHandle};
+pub use failover::coordinator::{CoordinatorConfig, Group, coordinator};
+pub use failover::lease::Lease;
+pub use failover::ledger::{Entry, Ledger, Place, Term};
+pub use failover::protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
+pub use failover::sealed::Acceptance;
+pub use proxy::answers::parse_any;
+pub use proxy::memory::pins::inspect_session;
+pub use proxy::memory::pooled::{ServerState, StatefulNames};
+pub use proxy::relay::{End, Relay, Turn};
+pub use proxy::session::{Begun, go_on, log_in, stateful_names};
+pub use proxy::spared::{Found, Keep, Shelf};
+pub use proxy::told::Told;
+pub use proxy::traces::Tie;
+pub use proxy::{reads, sharded};
+pub use server::access::connect_as_app;
+pub use server::cancel::{cancel, may_cancel};
+pub use server::cluster::{Cluster, Connection};
+pub use server::home::Home;
+pub use server::install::{Installation, OLDEST, installed};
+#[cfg(feature = "simulation")]
+pub use server::mistakes::{Mistake, mistake};
+pub use server::probe::Probe;
+pub use server::settings::MAX_CONNECTIONS;
+pub use server::settings::tuning::ServerSettings;
+pub use server::socket::ServerSocket;
+pub use server::statistics::{
+    current_settings, data_bytes, has_stateful_functions, top_statements,
+};
+pub use server::when_woken::when_woken;
+pub use server::wire::{CancelKey, ReservedSetting, Startup, error_code, is_one_request};
 
 /// The superuser of each server. No database of the cluster can have its name, which is also
 /// that of its user.

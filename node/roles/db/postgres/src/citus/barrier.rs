@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::sql::Admin;
-use crate::{Home, Problem};
+use crate::Problem;
+use crate::server::home::Home;
+use crate::server::sql::Admin;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -15,11 +15,15 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{FIRST_PORT, Login, QuorumBarrier};
-use crate::memory::put;
-use crate::wire::{CANCEL, HEADER, MAX_READ, PROTOCOL, UNSURE, header};
-use crate::{
-    CancelKey, Connection, Home, Lease, Problem, SUPERUSER, ServerSocket, Startup, when_woken,
+use crate::failover::lease::Lease;
+use crate::server::cluster::Connection;
+use crate::server::home::Home;
+use crate::server::socket::ServerSocket;
+use crate::server::when_woken::when_woken;
+use crate::server::wire::{
+    CANCEL, CancelKey, HEADER, MAX_READ, PROTOCOL, Startup, UNSURE, header, put,
 };
+use crate::{Problem, SUPERUSER};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -136,9 +140,9 @@ impl Endpoint {
 
     async fn cancel(&self, key: CancelKey) -> io::Result<()> {
         let monitor = self.router.connect(self.shard, Login::Superuser).await?.server;
-        if crate::may_cancel(monitor, None, key).await.map_err(io::Error::other)? {
+        if crate::server::cancel::may_cancel(monitor, None, key).await.map_err(io::Error::other)? {
             let mut server = self.router.connect(self.shard, Login::App).await?.server;
-            crate::cancel(&mut server, key).await?;
+            crate::server::cancel::cancel(&mut server, key).await?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use rung_proto::api::TableSpread;
 use rung_proto::{Code, Failure};
 
 use super::schema::{ForeignKey, Keys, Schema, Table, UniqueKey};
-use crate::sql::quoted;
+use crate::server::sql::quoted;
 
 /// A refusal lists at most this many obstacles.
 const MAX_OBSTACLES: usize = 20;

@@ -12,10 +12,17 @@ use super::schema::{Keys, Table};
 use super::tables::moves;
 use super::trial::Trial;
 use super::{FIRST_PORT, Login, Schema, Session, configuration, literal};
-use crate::running::{Mode, Running};
-use crate::settings::tuning::{self, StartupSettings};
-use crate::upgrade::Source;
-use crate::{Home, NewDatabase, Problem, connect_as_app, dump, extensions, process, rejoin};
+use crate::Problem;
+use crate::backup::dump;
+use crate::backup::upgrade::Source;
+use crate::failover::actor::NewDatabase;
+use crate::failover::rejoin;
+use crate::server::access::connect_as_app;
+use crate::server::extensions;
+use crate::server::home::Home;
+use crate::server::process;
+use crate::server::running::{Mode, Running};
+use crate::server::settings::tuning::{self, StartupSettings};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_STATEMENTS: usize = 5000;
@@ -101,8 +108,9 @@ impl Rehearsal<'_> {
         );
         for row in self.source.admin().await?.rows(&query).await? {
             let [text, count] = &row[..] else { continue };
-            let reported =
-                calls.remove(&text.chars().take(crate::statistics::MAX_TEXT).collect::<String>());
+            let reported = calls.remove(
+                &text.chars().take(crate::server::statistics::MAX_TEXT).collect::<String>(),
+            );
             calls.insert(text.clone(), reported.or(count.parse().ok()).unwrap_or_default());
         }
         Ok(())

@@ -7,7 +7,7 @@ use rung_proto::{Code, Failure};
 use serde::Deserialize;
 
 use super::Session;
-use crate::sql::quoted;
+use crate::server::sql::quoted;
 
 /// Reference tables that are not replicated yet; see [`Session::distribute`].
 pub(super) const PENDING: &str = "

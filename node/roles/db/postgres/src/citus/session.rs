@@ -10,8 +10,8 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::SUPERUSER;
-use crate::cluster::Connection;
-use crate::probe::PROBE;
+use crate::server::cluster::Connection;
+use crate::server::probe::PROBE;
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The advisory lock of jobs: "rungjobs" in ASCII.

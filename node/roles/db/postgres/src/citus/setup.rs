@@ -4,7 +4,7 @@ use rung_proto::{Code, Failure};
 
 use super::{FIRST_PORT, Session, address, literal};
 use crate::SUPERUSER;
-use crate::sql::quoted;
+use crate::server::sql::quoted;
 
 /// Citus replays definitions on other shards as the superuser, and PostgreSQL evaluates these three
 /// kinds of expressions during DDL. The query returns those that could run the app's code.

@@ -7,7 +7,7 @@ use super::conversion::{Conversion, TRUNCATE_LOCAL};
 use super::migration::Migration;
 use super::schema::{Keys, PENDING, Schema, Table};
 use super::{Session, literal, with_tables};
-use crate::sql::quoted;
+use crate::server::sql::quoted;
 
 /// Schemas with objects of extensions, or with the pending reference tables `$1`, are shared.
 const TENANT_SCHEMAS: &str = "

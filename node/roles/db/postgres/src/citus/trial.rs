@@ -11,8 +11,8 @@ use rung_proto::{Code, Failure};
 use tokio_postgres::types::{Kind, Type};
 
 use super::{Schema, Session, literal};
-use crate::sql::quoted;
-use crate::statistics::MAX_TEXT;
+use crate::server::sql::quoted;
+use crate::server::statistics::MAX_TEXT;
 
 const RELATIONS: &str = "SELECT DISTINCT lower(relname) FROM pg_class \
     WHERE relkind IN ('r', 'p', 'v', 'm') AND pg_get_userbyid(relowner) = current_database()";

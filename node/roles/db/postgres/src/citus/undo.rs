@@ -4,7 +4,7 @@ use rung_proto::Failure;
 
 use super::Session;
 use super::conversion::Conversion;
-use crate::sql::quoted;
+use crate::server::sql::quoted;
 
 /// One of the app's tables that Citus manages, with all that are colocated or tied by foreign keys.
 const NEXT_GROUP: &str = "

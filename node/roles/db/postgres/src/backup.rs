@@ -1,0 +1,8 @@
+//! Copies of a database: dumps, archives, off-site backups and major version upgrades.
+
+pub mod archive;
+pub mod dump;
+pub mod moment;
+pub mod offsite;
+pub mod replayed;
+pub mod upgrade;

@@ -1,0 +1,155 @@
+//! Backups, by PostgreSQL's own tools.
+
+mod defaults;
+mod script;
+
+use std::fs::File;
+use std::io::{Seek, Write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::server::account::account;
+use crate::server::home::Home;
+use crate::server::install::{installed, version_of};
+use crate::server::process::{command, run, run_with};
+use crate::server::sql::Admin;
+use crate::{Problem, SUPERUSER};
+
+/// A primary that cannot have a word confirmed for so long is none.
+const CONFIRM: Duration = Duration::from_secs(10);
+
+/// Empties a database. Extensions that were created on the app's behalf are not its own.
+const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
+    DO $$ DECLARE one name; BEGIN
+        FOR one IN SELECT extname FROM pg_extension WHERE extname <> 'plpgsql' LOOP
+            EXECUTE format('DROP EXTENSION IF EXISTS %I CASCADE', one);
+        END LOOP;
+    END $$;
+    CREATE SCHEMA IF NOT EXISTS public";
+/// What an app may have set for its sessions does not hold for a restore.
+const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
+    -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
+    -c client_min_messages=warning -c default_transaction_isolation=read\\ committed";
+
+/// Where the primary of a copy's database is reached from here.
+fn primary(home: &Home, leads: bool) -> PathBuf {
+    if leads { home.run() } else { home.link() }
+}
+
+/// A program that connects as the superuser.
+pub(crate) fn program(home: &Home, name: &str, at: &Path) -> Result<Command, Problem> {
+    program_as(SUPERUSER, home.major()?, home, name, at)
+}
+
+pub(crate) fn program_as(
+    user: &str,
+    major: u32,
+    home: &Home,
+    name: &str,
+    at: &Path,
+) -> Result<Command, Problem> {
+    let program = version_of(major, &installed())?.program(name);
+    let mut command = command(&program, account()?, home.path());
+    command.args(["-U", user, "-w", "-h"]).arg(at);
+    Ok(command)
+}
+
+/// Writes a backup of a database: everything that was acknowledged before. `leads` says
+/// whether the copy is the primary.
+///
+/// # Errors
+/// When a program fails, or the primary turns out to be none.
+pub async fn dump(home: &Home, leads: bool, database: &str, to: File) -> Result<(), Problem> {
+    let at = primary(home, leads);
+    let mut command = program(home, "pg_dump", &at)?;
+    command.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]).stdout(to);
+    run(command).await?;
+    // Another primary may have taken over before that began, and acknowledged more.
+    let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
+    let settled = timeout(CONFIRM, admin.settle(0)).await;
+    settled.map_err(|_| {
+        Problem::new("no majority of the replicas confirms that this node is the primary")
+    })?
+}
+
+/// Puts a backup in the place of what a database holds, whole or not at all. `script` is an
+/// empty file to work with. The copy must be the primary. Returns what was skipped.
+///
+/// # Errors
+/// When the backup is none, or a program fails.
+pub async fn restore(
+    home: &Home,
+    database: &str,
+    backup: File,
+    script: &File,
+) -> Result<Vec<String>, Problem> {
+    restore_with(home, database, backup, script, "").await
+}
+
+/// Like [`restore`], and runs `epilogue` at the end of the same transaction.
+pub(crate) async fn restore_with(
+    home: &Home,
+    database: &str,
+    backup: File,
+    mut script: &File,
+    epilogue: &str,
+) -> Result<Vec<String>, Problem> {
+    let skipped = Arc::new(Mutex::new(script::write(home, &backup, script).await?));
+    script.write_all(epilogue.as_bytes()).map_err(|error| Problem::because("a file", error))?;
+    let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
+    let collector = Arc::clone(&skipped);
+    let consume =
+        move |line: &str| collector.lock().unwrap_or_else(PoisonError::into_inner).consume(line);
+    let replaced = replace(home, &primary(home, true), database, script, consume).await;
+    let seen = std::mem::take(&mut *skipped.lock().unwrap_or_else(PoisonError::into_inner));
+    let (notes, error) = (seen.notes, seen.error);
+    let replaced = replaced.map_err(|problem| match (error, problem.0.split_once("): ")) {
+        (Some(error), Some((failed, tail))) if !tail.contains(&error) => {
+            Problem::new(format!("{failed}): {error}; {tail}"))
+        }
+        _ => problem,
+    });
+    match replaced {
+        Ok(()) => Ok(notes),
+        Err(problem) if notes.is_empty() => Err(problem),
+        // A missing type or function is usually the result of a skipped extension.
+        Err(problem) => Err(Problem::new(format!("{problem}; skipped {}", notes.join("; ")))),
+    }
+}
+
+/// Executes a script in the place of what a database holds, whole or not at all. It runs the
+/// app's functions, so the session is the app's: after `SET ROLE` they could be the superuser again.
+async fn replace(
+    home: &Home,
+    at: &Path,
+    database: &str,
+    mut script: File,
+    consume: impl FnMut(&str) -> bool + Send + 'static,
+) -> Result<(), Problem> {
+    script.rewind().map_err(|error| Problem::because("a file", error))?;
+    let mut write = program_as(database, home.major()?, home, "psql", at)?;
+    write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
+    write.args(["-c", EMPTY, "-f", "-"]).env("PGOPTIONS", UNHINDERED).stdin(script);
+    run_with(write, consume).await
+}
+
+/// Makes a database of a script that its owner executes, on the server that was made for
+/// another one, `instead`, which goes. `leads` says whether the copy is the primary.
+///
+/// # Errors
+/// When the server refuses a statement.
+pub async fn found(
+    home: &Home,
+    leads: bool,
+    (database, instead): (&str, &str),
+    script: File,
+) -> Result<(), Problem> {
+    let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
+    admin.provide(database).await?;
+    replace(home, &primary(home, leads), database, script, |_| false).await?;
+    admin.withdraw(instead).await
+}

@@ -1,0 +1,245 @@
+//! Converts a dump into a `psql` script that the app's role can run in one transaction.
+//!
+//! Dumps from hosted services refer to roles, extensions and event triggers that only exist or
+//! work there. Such statements may fail without aborting the restore, and each failure is
+//! reported. Schema and data must restore completely, so a table that needs a skipped extension
+//! still fails the whole restore.
+
+use std::fs::{self, File};
+use std::io::{self, Seek, Write};
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::Problem;
+use crate::server::account::account;
+use crate::server::home::Home;
+use crate::server::install::{installed, version_of};
+use crate::server::process::{command, output, run};
+
+/// Starts the lines by which the script announces its sections on standard error.
+const MARKER: &str = "rung-section ";
+const MAX_NOTES: usize = 50;
+
+/// The parts of the script, in the order in which they run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Section {
+    Schemas,
+    Extensions,
+    Objects,
+    /// Comments on extensions, which need their owner.
+    Comments,
+    Privileges,
+}
+
+const SECTIONS: [Section; 5] = [
+    Section::Schemas,
+    Section::Extensions,
+    Section::Objects,
+    Section::Comments,
+    Section::Privileges,
+];
+
+impl Section {
+    fn is_required(self) -> bool {
+        matches!(self, Self::Schemas | Self::Objects)
+    }
+}
+
+/// What happens to an entry of the dump's table of contents.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Entry<'a> {
+    Restore(Section, u32),
+    /// Only a superuser can create an event trigger. This holds its name.
+    EventTrigger(&'a str),
+    Ignore,
+}
+
+/// Classifies a line of `pg_restore --list`: `ID; CATALOG OID TYPE SCHEMA NAME OWNER`.
+fn classify(line: &str) -> Entry<'_> {
+    let parsed = line.split_once("; ").and_then(|(id, rest)| Some((id.parse().ok()?, rest)));
+    let Some((id, rest)) = parsed else { return Entry::Ignore };
+    let entry = rest.splitn(3, ' ').nth(2).unwrap_or_default();
+    let is = |prefix: &str| entry.starts_with(prefix);
+    if let Some(rest) = entry.strip_prefix("EVENT TRIGGER - ") {
+        return Entry::EventTrigger(rest.rsplit_once(' ').map_or(rest, |(name, _owner)| name));
+    }
+    let section = match entry.strip_prefix("SCHEMA - ").and_then(|rest| rest.rsplit_once(' ')) {
+        // The schema `public` always exists.
+        Some(("public", _owner)) => return Entry::Ignore,
+        Some(_) => Section::Schemas,
+        None if is("COMMENT - EVENT TRIGGER ") => return Entry::Ignore,
+        None if is("EXTENSION ") => Section::Extensions,
+        None if is("COMMENT - EXTENSION ") => Section::Comments,
+        None if is("ACL ") || is("DEFAULT ACL ") => Section::Privileges,
+        None => Section::Objects,
+    };
+    Entry::Restore(section, id)
+}
+
+/// Collects what a restore skips, from the table of contents and from the errors of `psql`.
+#[derive(Debug, Default)]
+pub struct Skipped {
+    section: Option<Section>,
+    pub notes: Vec<String>,
+    /// The error that stopped the script. Its context may push it out of the end of the log.
+    pub error: Option<String>,
+}
+
+impl Skipped {
+    /// Takes a line of `psql`'s standard error, and returns false if it may explain a failure.
+    pub fn consume(&mut self, line: &str) -> bool {
+        if let Some(name) = line.strip_prefix(MARKER) {
+            self.section = SECTIONS.into_iter().find(|section| format!("{section:?}") == name);
+            return true;
+        }
+        let Some(section) = self.section.filter(|section| !section.is_required()) else {
+            if let (None, Some((_, error))) = (&self.error, line.split_once(": ERROR:  ")) {
+                self.error = Some(format!("ERROR:  {error}"));
+            }
+            return line.contains("there is already a transaction in progress");
+        };
+        match (section, line.split_once(": ERROR:  ")) {
+            (Section::Extensions, Some((_, error))) => self.add(format!("an extension: {error}")),
+            (Section::Privileges, Some((_, error))) => self.add(format!("privileges: {error}")),
+            _ => {}
+        }
+        true
+    }
+
+    fn add(&mut self, note: String) {
+        if self.notes.len() < MAX_NOTES && !self.notes.contains(&note) {
+            self.notes.push(note);
+        } else if self.notes.len() == MAX_NOTES && !self.notes.contains(&note) {
+            self.notes.push("further items that are not listed".to_owned());
+        }
+    }
+}
+
+/// Writes the script for `backup` to the empty file `script`.
+pub async fn write(home: &Home, backup: &File, mut script: &File) -> Result<Skipped, Problem> {
+    let mut list = pg_restore(home, backup)?;
+    list.arg("--list");
+    let contents = output(list).await.map_err(|problem| explain(home, problem))?;
+    let entries: Vec<Entry<'_>> = contents.iter().map(|line| classify(line)).collect();
+    let mut skipped = Skipped::default();
+    for entry in &entries {
+        if let Entry::EventTrigger(name) = entry {
+            skipped.add(format!("the event trigger {name}: it needs a superuser"));
+        }
+    }
+    for section in SECTIONS {
+        let ids = entries.iter().filter_map(|entry| match entry {
+            Entry::Restore(of, id) if *of == section => Some(format!("{id};\n")),
+            _ => None,
+        });
+        let ids: String = ids.collect();
+        if ids.is_empty() {
+            continue;
+        }
+        let (stop, rollback) = if section.is_required() { ("on", "off") } else { ("off", "on") };
+        writeln!(
+            script,
+            "\\set ON_ERROR_STOP {stop}\n\\set ON_ERROR_ROLLBACK {rollback}\n\\warn {MARKER}{section:?}"
+        )
+        .map_err(file_error)?;
+        append(home, backup, &ids, script).await?;
+    }
+    writeln!(script, "\\set ON_ERROR_STOP on\n\\set ON_ERROR_ROLLBACK off\n\\warn {MARKER}none")
+        .map_err(file_error)?;
+    Ok(skipped)
+}
+
+/// Appends the SQL for the listed entries.
+async fn append(home: &Home, backup: &File, ids: &str, script: &File) -> Result<(), Problem> {
+    static LISTS: AtomicU64 = AtomicU64::new(0);
+    let name = format!("restore-{}.list", LISTS.fetch_add(1, Ordering::Relaxed));
+    let list = home.path().join(&name);
+    let mut command = pg_restore(home, backup)?;
+    // Without --single-transaction the script would commit in the middle, after large objects.
+    command.args(["-f", "-", "--single-transaction", "--use-list"]).arg(&list);
+    command.stdout(script.try_clone().map_err(file_error)?);
+    home.write(&name, ids)?;
+    let written = run(command).await;
+    let _ = fs::remove_file(list);
+    written?;
+    remove_final_commit(script).map_err(file_error)
+}
+
+/// Blanks out the `COMMIT` that `pg_restore` writes last, before a comment and a `psql` command.
+fn remove_final_commit(script: &File) -> io::Result<()> {
+    const COMMIT: &[u8] = b"\nCOMMIT;\n";
+    let length = script.metadata()?.len();
+    let mut tail = vec![0; length.min(512) as usize];
+    let start = length - tail.len() as u64;
+    script.read_exact_at(&mut tail, start)?;
+    let at = memchr::memmem::rfind(&tail, COMMIT);
+    let at = at.ok_or_else(|| io::Error::other("pg_restore did not end the script with COMMIT"))?;
+    script.write_all_at(&[b'\n'; COMMIT.len()], start + at as u64)
+}
+
+fn pg_restore(home: &Home, mut backup: &File) -> Result<Command, Problem> {
+    let program = version_of(home.major()?, &installed())?.program("pg_restore");
+    let mut command = command(&program, account()?, home.path());
+    command.args(["--no-owner", "--no-tablespaces", "--no-security-labels"]);
+    command.args(["--no-publications", "--no-subscriptions"]);
+    backup.rewind().map_err(file_error)?;
+    command.stdin(backup.try_clone().map_err(file_error)?);
+    Ok(command)
+}
+
+fn explain(home: &Home, problem: Problem) -> Problem {
+    match home.major() {
+        Ok(major) if problem.0.contains("unsupported version") => Problem::new(format!(
+            "{problem}; the dump is from a newer pg_dump than this database's PostgreSQL {major}, \
+             so restore it into a database of that version"
+        )),
+        _ => problem,
+    }
+}
+
+fn file_error(error: io::Error) -> Problem {
+    Problem::because("the restore script cannot be written", error)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn entries_are_classified_by_type_and_not_by_name() {
+        for (line, expected) in [
+            (";     dbname: shop; 1", Entry::Ignore),
+            ("5; 2615 2200 SCHEMA - public admin", Entry::Ignore),
+            ("6; 2615 9 SCHEMA - public data admin", Entry::Restore(Section::Schemas, 6)),
+            ("2; 3079 9 EXTENSION - citext ", Entry::Restore(Section::Extensions, 2)),
+            ("7; 0 0 COMMENT - EXTENSION citext ", Entry::Restore(Section::Comments, 7)),
+            ("8; 0 0 ACL public TABLE t admin", Entry::Restore(Section::Privileges, 8)),
+            ("9; 1259 9 TABLE ACL EXTENSION admin", Entry::Restore(Section::Objects, 9)),
+            ("3; 3466 9 EVENT TRIGGER - audit ddl admin", Entry::EventTrigger("audit ddl")),
+        ] {
+            assert_eq!(classify(line), expected, "{line}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_table_is_restored_whatever_its_names_are(id: u32, names in "\\PC{0,40}") {
+            let line = format!("{id}; 0 1 TABLE DATA {names}");
+            prop_assert_eq!(classify(&line), Entry::Restore(Section::Objects, id));
+        }
+
+        #[test]
+        fn notes_are_bounded(errors in prop::collection::vec("\\PC{0,8}", 0..200)) {
+            let mut skipped = Skipped { section: Some(Section::Privileges), ..Skipped::default() };
+            for error in errors {
+                classify(&error);
+                let line = format!("psql:<stdin>:1: ERROR:  {error}");
+                prop_assert!(skipped.consume(&line));
+            }
+            prop_assert!(skipped.notes.len() <= MAX_NOTES + 1);
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Classifies SQL statements by their effect on transactions and settings.
+
+use std::collections::BTreeSet;
+
+use super::catalog::Name;
+use super::settings::{Scope, UNKNOWN};
+use crate::proxy::traces::{Words, is, unquoted};
+use crate::server::wire::split;
+
+const MAX_NAMES: usize = 256;
+/// Functions that read no table. Pooling restores settings with them.
+const LOCAL_FUNCTIONS: &str = "set_config current_setting convert_from decode";
+
+/// `catalog.sql` searches the app's functions for the same words.
+const CATALOG_COMMANDS: &str = "create alter drop grant revoke comment refresh";
+const CATALOG_FUNCTIONS: &str =
+    "lo_creat lo_create lo_from_bytea lo_put lo_truncate lo_truncate64 lo_unlink lowrite";
+
+#[derive(Clone, PartialEq, Eq, Default)]
+pub(super) enum Kind {
+    /// Needs no settings on shards. An inserted statement could take the snapshot too early.
+    #[default]
+    Local,
+    /// May run on shards.
+    Query,
+    /// The same, but a transaction block would change its behavior.
+    Standalone,
+    Call,
+    /// A `DO` block that may commit.
+    Commits,
+    Begin,
+    End,
+    ResetAll,
+    /// Of one prepared statement, or of all.
+    Deallocate(Option<Name>),
+}
+
+#[derive(Default)]
+pub(super) struct Statement {
+    pub kind: Kind,
+    /// The names of the settings that it may change, or `$N` for a name in a parameter.
+    pub settings: BTreeSet<(Name, Scope)>,
+    /// The words that precede a parenthesis, and the tables whose defaults it may evaluate.
+    pub calls: BTreeSet<Name>,
+    /// The settings must be sent again afterwards, even if it names none.
+    pub unsettles: bool,
+    pub is_ddl: bool,
+    /// Its command writes the coordinator's system catalogs.
+    pub is_catalog_command: bool,
+    /// It contains code or calls that may write them. Large objects are stored there too.
+    pub writes_catalog: bool,
+    pub may_copy: bool,
+}
+
+fn is_any(word: &[u8], list: &str) -> bool {
+    list.as_bytes().split(|byte| *byte == b' ').any(|it| it.eq_ignore_ascii_case(word))
+}
+
+/// The statements of a query, each with its offset.
+pub(super) fn parse(text: &[u8]) -> impl Iterator<Item = (usize, Statement)> {
+    let mut words = Words::new(text);
+    std::iter::from_fn(move || {
+        while !words.is_at_end() {
+            let at = words.begin();
+            if let Some(first) = words.next() {
+                return Some((at, Statement::read(first, &mut words)));
+            }
+        }
+        None
+    })
+}
+
+impl Statement {
+    /// Stands for a statement whose text is not known.
+    pub fn unknown() -> Self {
+        let settings = [(UNKNOWN.into(), Scope::Session)].into();
+        Self { kind: Kind::Query, settings, may_copy: true, ..Self::default() }
+    }
+
+    /// An estimate of its memory in bytes.
+    pub fn size(&self) -> usize {
+        256 * (1 + self.calls.len() + self.settings.len())
+    }
+
+    fn read<'a>(first: &'a [u8], words: &mut Words<'a>) -> Self {
+        let (mut it, rest) = (Self::default(), words.clone());
+        let has = |list| rest.clone().any(|word| is_any(word, list));
+        let second = rest.clone().next().unwrap_or_default();
+        it.kind = match &first.to_ascii_lowercase()[..] {
+            b"begin" | b"start" => Kind::Begin,
+            b"commit" | b"end" | b"rollback" | b"abort" => {
+                it.unsettles = true;
+                if has("to") || has("chain") && !has("no") { Kind::Local } else { Kind::End }
+            }
+            b"reset" | b"discard" if is(second, "all") => Kind::ResetAll,
+            b"set" | b"reset" => {
+                it.read_set(rest.clone());
+                Kind::Local
+            }
+            b"deallocate" => {
+                let name = rest.clone().last().filter(|name| !is(name, "all"));
+                Kind::Deallocate(name.map(|name| truncated(unquoted(name)).into()))
+            }
+            b"show" | b"lock" | b"savepoint" | b"release" | b"listen" | b"unlisten" | b"notify"
+            | b"close" | b"discard" | b"prepare" | b"checkpoint" | b"load" => Kind::Local,
+            b"vacuum" | b"cluster" | b"reindex" => Kind::Standalone,
+            b"declare" if !has("hold") => Kind::Standalone,
+            b"call" => Kind::Call,
+            b"create" | b"alter" | b"drop" => {
+                it.is_ddl = !is(first, "drop") && !is_any(second, "temp temporary");
+                let is_global = is_any(second, "database tablespace system subscription");
+                if is_global || has("concurrently") { Kind::Standalone } else { Kind::Query }
+            }
+            _ => Kind::Query,
+        };
+        // Citus forgets the settings that were sent within a released savepoint.
+        it.unsettles |= is_any(first, "release execute reset");
+        it.is_catalog_command = is_any(first, CATALOG_COMMANDS)
+            && !is_any(second, "temp temporary")
+            || is(first, "select") && has("into");
+        it.writes_catalog = is(first, "execute");
+        it.may_copy = is(first, "copy");
+        if is_any(first, "copy update") {
+            it.read_target(rest.clone());
+        }
+        if is(first, "update") && rest.clone().take(4).any(|it| is(unquoted(it), "pg_settings")) {
+            it.add_setting(UNKNOWN.as_bytes(), Scope::Session);
+        }
+        it.scan(first, words, if is(first, "do") { 3 } else { 0 });
+        if is(first, "prepare") {
+            it.settings = it.settings.into_iter().map(|it| (it.0, Scope::Connection)).collect();
+        } else if it.calls.contains(&b"create_distributed_table_concurrently"[..]) {
+            it.kind = Kind::Standalone;
+        } else if is(first, "select")
+            && it.calls.iter().all(|name| is_any(name, LOCAL_FUNCTIONS))
+            && !has("from table into")
+        {
+            it.kind = Kind::Local;
+        }
+        it
+    }
+
+    /// Reads the rest of a statement. In a `DO` block, `levels` of nested strings count as code.
+    fn scan<'a>(&mut self, mut previous: &'a [u8], words: &mut Words<'a>, levels: u8) {
+        let (mut depth, mut is_in_body) = (usize::from(previous == b"("), false);
+        loop {
+            let Some(word) = words.next() else {
+                // Rules and `BEGIN ATOMIC` contain semicolons.
+                if words.is_at_end() || depth == 0 && !is_in_body {
+                    return;
+                }
+                words.begin();
+                is_in_body = is_in_body && !words.follows("end");
+                continue;
+            };
+            match word {
+                b"(" => {
+                    depth += 1;
+                    self.read_call(unquoted(previous), words.clone());
+                }
+                b")" => depth = depth.saturating_sub(1),
+                _ if self.is_ddl && is(word, "atomic") && is(previous, "begin") => {
+                    is_in_body = !words.follows("end");
+                }
+                _ if is(word, "into") || is(word, "update") => self.read_target(words.clone()),
+                // The command is prepared or computed, so it can be anything.
+                _ if is(word, "execute") => self.writes_catalog = true,
+                _ if levels == 0 => {}
+                [quote @ (b'$' | b'\''), code @ .., _] => {
+                    let tag = memchr::memchr(b'$', code).filter(|_| *quote == b'$');
+                    let mut code = Words::new(&code[tag.map_or(0, |at| at + 1)..]);
+                    while !code.is_at_end() {
+                        code.begin();
+                        self.scan(b"", &mut code, levels - 1);
+                    }
+                }
+                _ if is_any(word, CATALOG_COMMANDS) => self.writes_catalog = true,
+                _ if is_any(word, "set reset") => self.read_set(words.clone()),
+                _ if is_any(word, "commit rollback call") => self.kind = Kind::Commits,
+                _ => {}
+            }
+            previous = word;
+        }
+    }
+
+    fn read_set(&mut self, mut words: Words<'_>) {
+        let is_keyword = words.clone().nth(1).is_none_or(|it| it != b".");
+        let is_local = is_keyword && !words.follows("session") && words.follows("local");
+        let mut name = unquoted(words.next().unwrap_or_default()).to_vec();
+        while name.len() <= 200 && words.follows(".") {
+            name.push(b'.');
+            name.extend(unquoted(words.next().unwrap_or_default()));
+        }
+        self.add_setting(&name, if is_local { Scope::Transaction } else { Scope::Session });
+    }
+
+    fn read_target(&mut self, mut words: Words<'_>) {
+        words.follows("only");
+        let mut table = words.next();
+        for _ in 0..2 {
+            if words.follows(".") {
+                table = words.next();
+            }
+        }
+        self.add_call(unquoted(table.unwrap_or_default()));
+    }
+
+    fn read_call(&mut self, function: &[u8], arguments: Words<'_>) {
+        self.writes_catalog |= is_any(function, CATALOG_FUNCTIONS);
+        if is(function, "set_config") {
+            let name = match Vec::from_iter(arguments.take(6))[..] {
+                [[b'\'', name @ .., b'\''], b",", ..]
+                | [[b'\'', name @ .., b'\''], b":", b":", _, b",", ..] => name.to_vec(),
+                [b"$", number, b",", ..] | [b"$", number, b":", b":", _, b","] => {
+                    [b"$", number].concat()
+                }
+                _ => UNKNOWN.into(),
+            };
+            self.add_setting(&name, Scope::Session);
+        } else {
+            self.add_call(function);
+        }
+    }
+
+    fn add_call(&mut self, name: &[u8]) {
+        if self.calls.len() < MAX_NAMES {
+            self.calls.insert(truncated(name).to_ascii_lowercase());
+        }
+    }
+
+    fn add_setting(&mut self, name: &[u8], scope: Scope) {
+        let fits = name.len() <= 200 && self.settings.len() < MAX_NAMES;
+        self.settings.insert((if fits { name } else { UNKNOWN.as_bytes() }.into(), scope));
+    }
+}
+
+/// The part of a name that PostgreSQL uses.
+pub(super) fn truncated(name: &[u8]) -> &[u8] {
+    &name[..name.len().min(63)]
+}
+
+/// The value of the parameter `$N` in the body of a Bind message.
+pub(super) fn parameter<'a>(bind: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+    let number: u16 = str::from_utf8(name.strip_prefix(b"$")?).ok()?.parse().ok()?;
+    let (formats, rest) = split(split(bind).1).1.split_first_chunk()?;
+    let mut rest = rest.get(2 * usize::from(u16::from_be_bytes(*formats)) + 2..)?;
+    let mut value = None;
+    for _ in 0..number {
+        let (length, tail) = rest.split_first_chunk()?;
+        let parts = tail.split_at_checked(i32::from_be_bytes(*length).try_into().unwrap_or(0))?;
+        (value, rest) = (Some(parts.0), parts.1);
+    }
+    value
+}
