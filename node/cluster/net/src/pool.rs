@@ -11,6 +11,10 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{Listener, Service};
 
+/// Without optimization, as in the demo, a sharded SQL statement needs over the default of 2 MiB.
+/// Only the pages that are used take memory.
+const STACK_BYTES: usize = 8 << 20;
+
 /// The size and name of a pool.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolConfig {
@@ -48,7 +52,7 @@ impl WorkerPool {
             let (stop, stopped) = oneshot::channel();
             stops.push(stop);
             let thread = std::thread::Builder::new().name(format!("rung-{role}-{index}"));
-            threads.push(thread.spawn(move || {
+            threads.push(thread.stack_size(STACK_BYTES).spawn(move || {
                 let _ = runtime.block_on(rung_transport::run_data_thread(index, stopped));
                 runtime.shutdown_background();
             })?);
