@@ -134,7 +134,7 @@ def compare(options: argparse.Namespace, rung: Cluster) -> None:
                         rates[name].append(
                             round(finish(start(options, urls[name], *arguments)))
                         )
-                ratio = statistics.mean(rates["Rung"]) / statistics.mean(
+                ratio = statistics.median(rates["Rung"]) / statistics.median(
                     rates["PgBouncer"]
                 )
                 print(f"{script}: {rates} per second, ratio {ratio:.2f}", flush=True)
@@ -154,7 +154,7 @@ def main() -> None:
     parser.add_argument(
         "--transactions", type=int, default=2, help="per client and round"
     )
-    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--scale", type=int, default=10)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument(

@@ -235,11 +235,12 @@ def differential_jobs(python: str, environment: dict[str, str]) -> list[Job]:
     """A short comparison with plain PostgreSQL, and a long one for each mode."""
     command = [python, "tests/differential/main.py"]
     variables = environment | {"PYTHONPATH": "scripts/bench"}
-    short = [*command, "pooled-replicas", "--statements", "1500"]
+    short = [*command, "pooled-transactions", "--statements", "1500"]
     jobs = [Job("cluster differential short", short, ROOT, variables)]
     routing = [python, "tests/differential/routing.py"]
     jobs.append(Job("cluster differential routing", routing, ROOT, variables))
-    for mode in ("pooled", "replicas", "pooled-replicas", "sharded"):
+    routed = ("replicas", "pooled-replicas", "transactions", "pooled-transactions")
+    for mode in ("pooled", *routed, "sharded"):
         name = "cluster citus differential" if mode == "sharded" else f"cluster differential {mode}"
         jobs.append(Job(name, [*command, mode], ROOT, variables))
     return jobs

@@ -22,12 +22,14 @@ from workload import (
     ROW_SECURITY,
     SCHEMA,
     SHARDING,
-    STATEFUL_FUNCTION,
+    STATEFUL_CODE,
     Workload,
 )
 
 POOLED, REPLICAS = 'pool = "transaction"\npool_size = 2\n', 'reads = "replicas"\n'
 MODES = {"pooled": POOLED, "replicas": REPLICAS, "pooled-replicas": POOLED + REPLICAS, "sharded": ""}
+TRANSACTIONS = 'reads = "replicas-in-transactions"\n'
+MODES |= {"transactions": TRANSACTIONS, "pooled-transactions": POOLED + TRANSACTIONS}
 MANIFEST = """name = "shop"
 [cron.idle]
 schedule = "@yearly"
@@ -117,11 +119,6 @@ class Session:
             self.history.clear()
 
 
-def schema(mode):
-    # Without pooling, this function sends all reads to the primary, so it is created late.
-    return SCHEMA if mode == "replicas" else SCHEMA + STATEFUL_FUNCTION
-
-
 def deploy(rung, mode):
     """Returns the database's URL on each node."""
     app = rung.folder / "app"
@@ -132,7 +129,7 @@ def deploy(rung, mode):
     urls = [node.ctl("db", "url", "shop").strip() for node in rung.nodes]
     # With other startup parameters, no client inherits this session, which predates the setting.
     setup = psycopg.conninfo.make_conninfo(urls[0], options="-c jit=off")
-    execute(setup, ZONE, schema(mode))
+    execute(setup, ZONE, SCHEMA + STATEFUL_CODE)
     if mode == "sharded":
         rung.ctl("shard", "enable", "shop")
         execute(setup, "ALTER DATABASE shop SET citus.shard_count = 4")
@@ -145,7 +142,7 @@ def deploy(rung, mode):
 def compare(options, rung, urls, stack):
     counts, citus = collections.Counter(differences=0), None
     oracle, _ = stack.enter_context(plain_server())
-    execute(oracle, ZONE, schema(options.mode), *ROW_SECURITY)
+    execute(oracle, ZONE, SCHEMA + STATEFUL_CODE, *ROW_SECURITY)
     if options.mode == "sharded":
         _, admin = stack.enter_context(plain_server("--shared_preload_libraries=citus"))
         # Without rows, no duplicate key can precede the refusal of a later statement.
@@ -154,20 +151,13 @@ def compare(options, rung, urls, stack):
     sessions = [Session(driver, (oracle, url), citus, counts) for url in urls for driver in DRIVERS]
     workload = Workload(options.seed, sessions, options.mode)
 
-    def run_until(statements):
-        while counts["statements"] < statements and counts["differences"] < options.differences:
-            signal.alarm(SCENARIO_TIMEOUT_SECONDS)
-            workload.run_scenario()
-
-    if options.mode == "replicas":
-        run_until(0.9 * options.statements)
-        for url in (oracle, urls[0]):
-            execute(url, STATEFUL_FUNCTION)
-    run_until(options.statements)
+    while counts["statements"] < options.statements and counts["differences"] < options.differences:
+        signal.alarm(SCENARIO_TIMEOUT_SECONDS)
+        workload.run_scenario()
     sessions[0].reconnect()
     for query in CONTENTS:
         sessions[0].run(Step(query))
-    if "replicas" in options.mode:
+    if "reads" in MODES[options.mode]:
         print(*json.loads(rung.ctl("db", "top", "-o", "json"))["replica_reads"], sep="\n")
         for sockets in rung.folder.glob("n*/pg/*/run"):
             result = execute(f"host={sockets} user=rung_node dbname=postgres", REPLICA_READS)

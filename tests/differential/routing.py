@@ -1,4 +1,4 @@
-"""Checks where `reads = "replicas"` runs a query, in the cases that random sessions rarely reach.
+"""Checks where `[db] reads` runs a query, in the cases that random sessions rarely reach.
 
     PYTHONPATH=scripts/bench target/test-clients/python/bin/python tests/differential/routing.py
 """
@@ -53,6 +53,19 @@ def check(rung, urls, is_pooled):
         client.pgconn.exec_params(b"SELECT 10 * $1", [b"1"])
         return client.pgconn.exec_prepared(b"", [b"2"]).get_value(0, 0)
 
+    def prepare_once():
+        client.pgconn.prepare(b"once", b"TABLE typed")
+        value = client.pgconn.exec_prepared(b"once", []).get_value(0, 0)
+        client.pgconn.exec_(b"DEALLOCATE once")
+        return value
+
+    def in_transaction(step):
+        def run():
+            with client.transaction(force_rollback=True):
+                return step(), query("TABLE typed")()
+
+        return run
+
     def cancel():
         has_ended = threading.Event()
 
@@ -77,7 +90,15 @@ def check(rung, urls, is_pooled):
     expect("function or relation", query("TABLE ids"), 1)
     expect("replica", reuse_unnamed, b"20")
     expect("query failed", query("SELECT 1 / 0"), "22012")
-    expect("large result", query("SELECT 1, repeat('x', 2000000)"), 1)
+    export = "SELECT n, repeat('x', 1000) FROM generate_series(1, 2000) n"
+    expect("replica", lambda: sum(row[0] for row in client.execute(export)), 2001000)
+    expect("large result", query("SELECT 1, repeat('x', 17000000)"), 1)
+    expect("replica", prepare_once, b"7")
+    expect("replica", in_transaction(query("TABLE typed")), (7, 7))
+    expect("query failed", in_transaction(query("SELECT 1 / 0")), ("22012", "25P02"))
+    for _ in range(REPEATS):
+        assert in_transaction(query("UPDATE typed SET v = 8 RETURNING v"))() == (8, 8)
+        assert in_transaction(cancel)() == ("57014", "25P02")
     expect("replica", query("TABLE typed", prepare=True), 7)
     execute(urls[1], "ALTER TABLE typed ALTER v TYPE real")
     expect("query failed", query("TABLE typed", prepare=True), "0A000")
@@ -85,6 +106,7 @@ def check(rung, urls, is_pooled):
     client = psycopg.connect(urls[0], autocommit=True)
     client.execute("SET statement_timeout = '300ms'")
     expect("replica", query(SLOW), "57014")
+    expect("replica", in_transaction(query(SLOW)), ("57014", "25P02"))
     client.execute("RESET ALL; SET default_transaction_isolation = serializable")
     expect("session state", query("SELECT 1"), 1)
     client.execute("RESET ALL; SET LOCAL synchronous_commit = off")
@@ -113,6 +135,6 @@ def check(rung, urls, is_pooled):
 
 
 if __name__ == "__main__":
-    for mode in ["replicas", "pooled-replicas"]:
+    for mode in ["transactions", "pooled-transactions"]:
         with cluster(Path(os.environ.get("RUNG_BIN", "target/debug")), 3) as rung:
             check(rung, deploy(rung, mode), "pooled" in mode)

@@ -31,8 +31,19 @@ CREATE FUNCTION record(int) RETURNS int LANGUAGE sql
     AS 'INSERT INTO events (n) VALUES ($1) RETURNING n';
 CREATE FUNCTION answer() RETURNS int LANGUAGE sql STABLE AS 'SELECT 0';
 """
-STATEFUL_FUNCTION = """CREATE FUNCTION become(int) RETURNS text LANGUAGE plpgsql
-    AS $$ BEGIN RETURN set_config('app.tenant', $1::text, false); END $$"""
+STATEFUL_CODE = """
+CREATE FUNCTION become(int) RETURNS text LANGUAGE plpgsql
+    AS $$ BEGIN RETURN set_config('app.tenant', $1::text, false); END $$;
+CREATE FUNCTION hidden() RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RETURN true; END';
+CREATE FUNCTION fire() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN PERFORM public.hidden(); RETURN NULL; END';
+CREATE VIEW entrance AS SELECT true AS ok;
+CREATE TABLE visits (ok boolean);
+CREATE TABLE guarded AS SELECT 1 AS n;
+CREATE POLICY entered ON guarded USING (true);
+ALTER TABLE guarded ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+CREATE TABLE prices AS SELECT 0 AS n;
+"""
 SHARDING = ["reference shop kinds", *(f"key shop {it} t" for it in ("items", "notes", "shapes"))]
 # Rows cannot move between shards after this.
 ROW_SECURITY = [f"ALTER TABLE notes {it} ROW LEVEL SECURITY" for it in ("ENABLE", "FORCE")]
@@ -106,6 +117,28 @@ MIGRATIONS = [
     "CREATE OR REPLACE VIEW public.changing AS SELECT <false|pg_try_advisory_xact_lock(#k)> AS ok",
     "CREATE OR REPLACE FUNCTION public.answer() RETURNS int LANGUAGE sql STABLE AS 'SELECT #n'",
 ]
+BODIES = [
+    "NULL",
+    "SET <|LOCAL >app.tenant = '#t'",
+    "EXECUTE format($$ SET search_path = %I, public $$, '<other|public>')",
+    "EXECUTE concat('SE', 'T <work_mem = #t00|app.tenant = #t>')",
+    "PERFORM public.become(#t)",
+]
+EXPRESSION = "<true|public.hidden()|set_config('app.tenant', '#t', false) IS NOT NULL>"
+# These hide changes of session state behind the names in CALLERS.
+DEFINITIONS = [
+    *(
+        "CREATE OR REPLACE FUNCTION public.hidden() RETURNS boolean LANGUAGE plpgsql "
+        f"AS $_$ BEGIN {body}; RETURN true; END $_$"
+        for body in BODIES
+    ),
+    f"CREATE OR REPLACE VIEW public.entrance AS SELECT {EXPRESSION} AS ok",
+    f"ALTER POLICY entered ON guarded USING ({EXPRESSION})",
+    f"ALTER TABLE visits ALTER ok SET DEFAULT ({EXPRESSION})",
+    "<CREATE TRIGGER t AFTER INSERT ON visits EXECUTE FUNCTION fire()|DROP TRIGGER t ON visits>",
+]
+CALLERS = ["SELECT hidden()", "TABLE entrance", "TABLE guarded", "INSERT INTO visits DEFAULT VALUES"]
+SHADOW = "<CREATE TABLE other.prices AS SELECT #n AS n|DROP TABLE other.prices>"
 
 
 class Workload:
@@ -146,7 +179,7 @@ class Workload:
         work, observers = READS + WRITES + SETTINGS, READS + LOCKS
         weights = {"read": 30, "write": 8, "set": 8, "batch": 6, "transaction": 6, "snapshot": 5}
         weights |= dict.fromkeys(["savepoint", "cursor", "state", "sequence", "script"], 2)
-        weights |= {"release": 4, "migration": 3, "other": 2}
+        weights |= {"release": 4, "migration": 3, "other": 2, "code": 6, "reading": 6}
         match self.random.choices(list(weights), weights.values())[0]:
             case "read":
                 return steps(*READS) + steps(*READS[:6]), WRITES
@@ -154,6 +187,10 @@ class Workload:
                 return steps(*WRITES), observers
             case "set":
                 return [step(*SETTINGS), *steps(*READS)], SETTINGS
+            case "code":
+                return [step(*CALLERS), *steps(READS[6]), step(READS[8])], READS
+            case "reading":
+                return transaction("BEGIN", steps(*READS[:8]) + steps(*READS[:6])), WRITES
             case "batch":
                 return [self.batch(), step(READS[2])], observers
             case "transaction":
@@ -192,6 +229,16 @@ class Workload:
         if session in self.sessions[: len(self.sessions) // 2] or not re.search(PINS, step.text):
             session.run(step)
 
+    def prepare_same_text(self, sessions):
+        """Each client's statement refers to the table that it finds when it prepares it."""
+        query = Step("SELECT n FROM prices WHERE $1 > 0", [1], "prepared")
+        for session in sessions:
+            session.reconnect()
+            for step in [self.step(SHADOW), Step("SET search_path = other, public"), *[query] * 4]:
+                session.run(step)
+                session.commit()
+            session.reconnect()
+
     def run_scenario(self):
         session, *others = self.random.sample(self.sessions, 3)
         if self.random.random() < 0.06:
@@ -199,6 +246,11 @@ class Workload:
                 session.run(step)
                 session.commit()
             session.reconnect()
+        if self.random.random() < 0.08:
+            others[0].run(self.step(*DEFINITIONS))
+            others[0].commit()
+        if self.random.random() < 0.01:
+            self.prepare_same_text([session, *others])
         steps, concurrent = self.scenario()
         for step in steps:
             self.run(session, step)

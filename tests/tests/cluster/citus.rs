@@ -209,7 +209,11 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
     query(&url, "CREATE FUNCTION attach() RETURNS oid LANGUAGE sql AS 'SELECT lo_create(0)'");
     let body = "LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'";
     query(&url, &format!("CREATE FUNCTION evaluate(text) RETURNS void {body}"));
+    query(&url, "CREATE VIEW attached AS SELECT lo_create(0)");
+    query(&url, "CREATE OPERATOR @! (RIGHTARG = text, FUNCTION = evaluate)");
     for local in [
+        "TABLE attached",
+        "SELECT @! 'SELECT lo_create(0)'",
         "ALTER TABLE late ALTER id SET DEFAULT 1",
         "DO $$BEGIN COMMENT ON TABLE late IS 'a'; END$$",
         "SELECT lo_from_bytea(0, 'a')",

@@ -241,9 +241,11 @@ fn switch_tenants(cluster: &Cluster, runtime: &Runtime, node: &str) {
         $$ BEGIN EXECUTE format('SET search_path = %I', $1); END $$";
     psql(&url, &[choose]);
     stays_apart("SELECT public.choose('@')", "t");
-    assert!(!is_cached("after"));
+    eventually("other sessions still use the cache", SOON, || is_cached("after"));
     let hidden = session_with("SELECT choose('a')");
+    let harmless = session_with("SELECT touch()");
     promote();
+    ask(&harmless, "SELECT 1").expect("it goes on");
     ask(&hidden, "INSERT INTO t VALUES ('lost')").expect_err("it is closed");
     assert_eq!(psql(&url, &["SELECT count(*) FROM public.t"]).stdout, "0\n");
 }

@@ -25,6 +25,7 @@ mod data_centers;
 mod db_archive;
 mod db_attack;
 mod db_bad_days;
+mod db_care;
 mod db_checks;
 mod db_extensions;
 mod db_isolation;

@@ -235,6 +235,7 @@ impl Manifest {
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
             _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
+            _ if self.db.is_some_and(|db| db.transaction_reads) => 19,
             _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
             _ if self.db.is_some_and(|db| db.replica_reads) => 18,
             _ if self.env_refs.values().any(|it| it.template.is_some()) => 18,

@@ -12,8 +12,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use rung_postgres::reads::session_defaults;
 use rung_postgres::{
-    Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Turn, connect_as_app,
-    when_woken,
+    Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Tie, Turn,
+    connect_as_app, when_woken,
 };
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
@@ -211,7 +211,8 @@ fn progress_of(shared: &Shared, database: &str) -> Arc<Progress> {
         let places = shared.config.postgres.borrow().clone();
         all.retain(|known, _| places.contains_key(known));
     }
-    Arc::clone(all.entry(database.to_owned()).or_default())
+    let new = || Arc::new(Progress::new(shared, database));
+    Arc::clone(all.entry(database.to_owned()).or_insert_with(new))
 }
 
 /// Begins a session that is what `relay` knows of another one. If it `reads`, a copy is asked
@@ -242,8 +243,12 @@ async fn begin_with(
             let begun = begun.map_err(failed)?;
             if let Begun::Ready { greeting, .. } = &begun {
                 sharded = place_of(shared, &startup.database)?.sharded;
+                let cache = Arc::clone(&progress_of(shared, &startup.database).catalog);
+                let may_move = Box::pin(rung_postgres::may_move(&mut server, &cache, &relay)).await;
+                if !may_move.map_err(|why| format!("its catalog cannot be read: {why}"))? {
+                    return Ok((server, (node, group), Err(Tie::Function)));
+                }
                 if sharded {
-                    let cache = Arc::clone(&progress_of(shared, &startup.database).sharded);
                     server = rung_postgres::sharded::wrap(server, &startup, greeting, cache);
                 }
                 let tie = rung_postgres::go_on(&mut server, greeting, &relay).await;
@@ -374,11 +379,12 @@ pub(crate) async fn serve(
     let last_words = loop {
         let end = relay(shared, &mut client, &mut said, &mut session, place).await;
         if end == End::Idle {
-            let routed = router.respond(&mut client, &mut said, &session.relay, place).await;
-            if let Some(response) = routed
-                && pooled::respond(&mut client, &mut said, &response).await.is_err()
-            {
-                return;
+            let routed = async {
+                router.inspect(&mut client, &mut session).await?;
+                router.respond(&mut client, &mut said, &session.relay, place).await
+            };
+            if let Err(last_words) = routed.await {
+                break last_words;
             }
             continue;
         }

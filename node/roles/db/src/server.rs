@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -91,6 +91,7 @@ pub enum ServerError {
 
 /// What all connections share.
 pub(crate) struct Shared {
+    pub this: Weak<Self>,
     pub config: ServerConfig,
     pub statistics: Arc<Statistics>,
     /// Keys of databases whose rows are spread.
@@ -145,9 +146,10 @@ fn node_bits(node: NodeId) -> i32 {
 }
 
 impl Shared {
-    fn new(config: ServerConfig) -> Self {
+    fn new(config: ServerConfig, this: Weak<Self>) -> Self {
         let limits = &config.limits;
         Self {
+            this,
             statistics: Arc::new(Statistics::new(limits.slow_statement)),
             heat: Heat::default(),
             spool: Spool::new(config.spool.clone(), limits.spool_per_result, limits.spool_total),
@@ -323,7 +325,8 @@ impl Server {
         };
         let pool = WorkerPool::start(pool).map_err(ServerError::Thread)?;
         let Limits { connections, strangers, .. } = config.limits;
-        let server = Server { shared: Arc::new(Shared::new(config)), address, private, pool };
+        let shared = Arc::new_cyclic(|this| Shared::new(config, this.clone()));
+        let server = Server { shared, address, private, pool };
         configure(&server);
         let Server { shared, pool, .. } = &server;
         let remote = remote.map(|listener| (listener, true, strangers));

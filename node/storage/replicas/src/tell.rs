@@ -180,6 +180,8 @@ fn copy_status(
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     };
     if let Some(sealed) = &copy.sealed {
         (told.epoch, told.sequence) = (sealed.committed.epoch, sealed.committed.sequence);

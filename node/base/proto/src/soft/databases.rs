@@ -126,6 +126,12 @@ pub struct CopyStatus {
     /// It may lack writes that it acknowledged, so it takes no part in elections yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abstains: bool,
+    /// It replicates and votes, but cannot run every query; `problem` says why.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unfit: bool,
+    /// On a primary: the session that has recently made others queue for a table's lock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocker: Option<String>,
 }
 
 /// The PostgreSQL server of one database on a node.

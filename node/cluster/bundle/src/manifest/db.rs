@@ -28,6 +28,9 @@ pub struct Db {
     /// Whether queries on `DATABASE_URL` are spread over the PostgreSQL replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replica_reads: bool,
+    /// Whether that includes the first queries of a transaction.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub transaction_reads: bool,
     /// The memory and CPU of each PostgreSQL server.
     #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
     pub limits: ResourceLimits,
@@ -111,15 +114,20 @@ pub(super) fn db_of(raw: &RawDb, limits: ResourceLimits) -> Result<Db, (usize, S
         };
         parsed.map_err(|message| (locale.span().start, message))
     });
-    let replica_reads = match raw.reads.as_ref().map(|it| (it.get_ref().as_str(), it.span().start))
-    {
-        None | Some(("primary", _)) => false,
-        Some(("replicas", _)) => true,
-        Some((_, at)) => return Err((at, "expected \"primary\" or \"replicas\"".to_owned())),
+    let reads = raw.reads.as_ref().map(|it| (it.get_ref().as_str(), it.span().start));
+    let (replica_reads, transaction_reads) = match reads {
+        None | Some(("primary", _)) => (false, false),
+        Some(("replicas", _)) => (true, false),
+        Some(("replicas-in-transactions", _)) => (true, true),
+        Some((_, at)) => {
+            let expected = r#"expected "primary", "replicas" or "replicas-in-transactions""#;
+            return Err((at, expected.to_owned()));
+        }
     };
     Ok(Db {
         replicas,
         replica_reads,
+        transaction_reads,
         consistency: raw.consistency,
         engine,
         locale: locale.transpose()?,

@@ -262,6 +262,7 @@ fn an_engine_is_named_or_left_to_the_database() {
         locale: None,
         pool: None,
         replica_reads: false,
+        transaction_reads: false,
         consistency: None,
         limits,
     };

@@ -237,12 +237,20 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
 }
 
 /// The progress of the step that has created a run.
-pub(crate) fn progress(id: Option<InstanceId>, state: &State) -> Progress {
+pub(crate) fn progress(id: Option<InstanceId>, state: &State, view: &View) -> Progress {
     let Some(run) = id.and_then(|id| state.runs.get(&id)) else {
         return Progress::Failed(Failure::new(Code::NotFound, "the run was removed with its app"));
     };
+    let database = state.databases.get(&run.app).filter(|_| run.kind == RunKind::Release);
+    let mut shards = database.into_iter().flat_map(|it| it.shards.values());
+    let blocker = shards.find_map(|shard| view.primary(shard.group)?.1.blocker.as_ref());
     match (&run.result, run.node.map(|node| state.node_name(node))) {
         (Some(result), _) if result.outcome.is_success() => Progress::Reached,
+        (Some(result), _) if let Some(blocker) = blocker => {
+            let next = format!("{blocker}; end that transaction, then deploy again");
+            Progress::Failed(failure(run, result).next(next))
+        }
+        (None, _) if let Some(blocker) = blocker => Progress::Waiting(blocker.clone()),
         (Some(result), _) => Progress::Failed(failure(run, result)),
         (None, None) => Progress::Waiting(String::new()),
         (None, Some(node)) => Progress::Waiting(format!("on {node}")),

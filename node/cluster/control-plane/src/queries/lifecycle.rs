@@ -45,6 +45,7 @@ impl ReplicaState {
         let is_member = |it: &CopyStatus| it.voters.contains(&node) || it.learners.contains(&node);
         match own.map(|it| it.state) {
             None => Self::Absent,
+            _ if own.is_some_and(|it| it.is_unfit) => Self::Suspect,
             Some(CopyState::Stopped | CopyState::Broken) => Self::Suspect,
             Some(CopyState::CatchingUp) => Self::Copying,
             Some(CopyState::Serving) if primary.is_none_or(is_member) => Self::Current,

@@ -125,7 +125,7 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             rollout::progress(watch, step, || progress(&converged, false, state, view), view)
         }
         Work::Split { database, shards } => split::progress(operation.id, database, *shards, state),
-        Work::Run { .. } => runs::progress(step.run, state),
+        Work::Run { .. } => runs::progress(step.run, state, view),
         work => progress(work, operation.undoing, state, view),
     };
     match progress {

@@ -31,16 +31,17 @@ pub use failover::actor::{NewDatabase, ServerConfig, ServerHandle};
 pub use failover::coordinator::{CoordinatorConfig, Group, coordinator};
 pub use failover::lease::Lease;
 pub use failover::ledger::{Entry, Ledger, Place, Term};
-pub use failover::protocol::{Answer, Doing, Question, Report, RequestError, Sealed};
+pub use failover::protocol::{Answer, Defect, Doing, Question, Report, RequestError, Sealed};
 pub use failover::sealed::Acceptance;
 pub use proxy::answers::parse_any;
+pub use proxy::catalog::{Catalog, CatalogCache, Primary};
+pub use proxy::classifier::Tie;
 pub use proxy::memory::pins::inspect_session;
-pub use proxy::memory::pooled::{ServerState, StatefulNames};
+pub use proxy::memory::pooled::ServerState;
 pub use proxy::relay::{End, Relay, Turn};
-pub use proxy::session::{Begun, go_on, log_in, stateful_names};
-pub use proxy::spared::{Found, Keep, Shelf};
+pub use proxy::session::{Begun, go_on, log_in, may_move};
+pub use proxy::spared::{Found, IsStateKnown, Keep, Shelf};
 pub use proxy::told::Told;
-pub use proxy::traces::Tie;
 pub use proxy::{reads, sharded};
 pub use server::access::connect_as_app;
 pub use server::cancel::{cancel, may_cancel};
@@ -50,12 +51,11 @@ pub use server::install::{Installation, OLDEST, installed};
 #[cfg(feature = "simulation")]
 pub use server::mistakes::{Mistake, mistake};
 pub use server::probe::Probe;
+pub use server::schema_version::INSTALL_SCHEMA_VERSION;
 pub use server::settings::MAX_CONNECTIONS;
 pub use server::settings::tuning::ServerSettings;
 pub use server::socket::ServerSocket;
-pub use server::statistics::{
-    current_settings, data_bytes, has_stateful_functions, top_statements,
-};
+pub use server::statistics::{current_settings, data_bytes, top_statements};
 pub use server::when_woken::when_woken;
 pub use server::wire::{CancelKey, ReservedSetting, Startup, error_code, is_one_request};
 

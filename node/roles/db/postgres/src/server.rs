@@ -15,6 +15,7 @@ pub mod place;
 pub mod probe;
 pub mod process;
 pub mod running;
+pub mod schema_version;
 pub mod settings;
 pub mod socket;
 pub mod sql;

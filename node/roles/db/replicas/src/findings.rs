@@ -1,4 +1,4 @@
-//! What `ctl doctor` reports about PostgreSQL installations and upgrades.
+//! What `ctl doctor` reports about PostgreSQL installations, upgrades and locks.
 
 use rung_control_plane::databases::postgres as plan;
 use rung_control_plane::restore::utc;
@@ -15,6 +15,7 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (database, shard) in databases(state) {
         findings.extend(upgrade(database));
+        findings.extend(blocked(database, view));
         if database.postgres.citus.is_some() {
             findings.extend(citus(database, state, view));
             continue;
@@ -57,6 +58,13 @@ fn citus(database: &DatabaseRecord, state: &State, view: &View) -> Option<Findin
     let what = format!("{name} runs Citus {}, but {}", wanted.version, failure.why);
     let next = format!("{}, or update all nodes and run `ctl shard enable {name}`", failure.next);
     Some(finding(severity, "shards", what, &next))
+}
+
+fn blocked(database: &DatabaseRecord, view: &View) -> Option<Finding> {
+    let blocker =
+        database.shards.values().find_map(|it| view.primary(it.group)?.1.blocker.as_ref())?;
+    let next = "end that transaction, for example with pg_terminate_backend";
+    Some(finding(Severity::Warning, "databases", format!("{}: {blocker}", database.name), next))
 }
 
 fn upgrade(store: &DatabaseRecord) -> Option<Finding> {

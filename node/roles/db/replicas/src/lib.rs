@@ -128,7 +128,7 @@ impl Replicas {
             .is_some_and(|it| !it.is_inactive());
         let closes_sessions = is_active
             && member.is_primary()
-            && rung_postgres::has_stateful_functions(&member.home, &replica.database).await.ok()?;
+            && member.catalog.has_stateful_code(&member.home, &replica.database).await?;
         Some(Measurement { bytes, closes_sessions })
     }
 

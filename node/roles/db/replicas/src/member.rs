@@ -60,6 +60,8 @@ pub struct Files {
 /// A handle to an open replica.
 #[derive(Clone)]
 pub struct Member {
+    /// The catalog of the local server, for measurements.
+    pub catalog: Arc<rung_postgres::CatalogCache>,
     pub group: Group,
     pub home: Home,
     pub server: ServerHandle,
@@ -209,6 +211,7 @@ impl OpenReplica {
             server,
             ledger,
             lease: Arc::default(),
+            catalog: Arc::default(),
             files: files.subscribe(),
             archive: archive.subscribe(),
             uploads: watch::Sender::new(watch::Sender::default().subscribe()),

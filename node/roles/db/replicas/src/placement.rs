@@ -130,6 +130,8 @@ mod tests {
                 archive: None,
                 scrub: None,
                 abstains: false,
+                is_unfit: false,
+                blocker: None,
             });
             view.soft.insert(node, soft.into());
             view.members.insert(node, Liveness { state: NodeState::Alive, since_ms: 0 });

@@ -195,5 +195,7 @@ pub fn status(
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     })
 }

@@ -5,6 +5,7 @@ use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_postgres::{ServerSettings, current_settings};
 use rung_proto::api::DatabaseSetting;
+use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use crate::Replicas;
@@ -24,6 +25,9 @@ pub(crate) fn wanted(
         revision: database.postgres.revision,
         may_restart: rollout::may_restart(me, database, group, view),
         limits: db.map(|db| db.limits).unwrap_or_default(),
+        is_migrating: state.active_runs().any(|run| {
+            run.kind == RunKind::Release && run.start.is_some() && run.app == database.name
+        }),
         ..ServerSettings::default()
     };
     for (name, value) in &database.postgres.settings {

@@ -7,7 +7,7 @@ use rung_control_plane::databases::postgres::copies;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_db::PostgresPlace;
-use rung_postgres::Doing;
+use rung_postgres::{Defect, Doing};
 use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
 use rung_proto::{GroupId, NodeId};
 
@@ -23,7 +23,7 @@ pub fn publish(replicas: &Replicas, state: &State) {
         let open =
             snapshot.member.as_ref().and_then(|it| status(&database.name, number, shard, it));
         let restarting = snapshot.restarting.filter(|it| generation(shard, it.group).is_some());
-        if snapshot.member.as_ref().is_some_and(|it| it.report().is_damaged) {
+        if snapshot.member.as_ref().is_some_and(|it| it.report().defect == Some(Defect::Damage)) {
             let is_rebuilt = !rung_control_plane::storage::needs_replica(
                 replicas.host.id,
                 shard,
@@ -96,7 +96,9 @@ fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> 
         lag_ms: (kind == CopyKind::Primary).then_some(0),
         voters: raft.voters.into_iter().collect(),
         learners: raft.learners.into_iter().collect(),
-        problem: report.problem,
+        is_unfit: kind == CopyKind::Replica && report.defect.is_some(),
+        blocker: report.blocker,
+        problem: report.problem.or(report.defect.map(|it| it.to_string())),
         snapshot_bytes: 0,
         last: last.map(|it| LogPlace { term: it.timeline.into(), index: report.position }),
         sealed: None,
@@ -123,6 +125,7 @@ fn place(
     let doing = member.as_ref().map(|member| member.report().doing);
     let leads = matches!(doing, Some(Doing::Leads { .. }));
     let follows = matches!(doing, Some(Doing::Follows { .. })) && shard.founded;
+    let is_fit = member.as_ref().is_some_and(|member| member.report().defect.is_none());
     let lease = member.map(|member| member.lease);
     let primary = view.primary(shard.group).filter(|_| shard.founded);
     let assigned = &copies(shard, state, view) - &shard.placement.leaving;
@@ -148,7 +151,7 @@ fn place(
         lease,
         problem: problem.map(str::to_owned),
         // Sessions leave a replica that is moving away before its server stops.
-        reads_at: match follows && assigned.contains(&me) {
+        reads_at: match follows && is_fit && assigned.contains(&me) {
             // Only a primary can reach the other shards.
             _ if shard.citus_major.is_some() => None,
             true => Some(me),
@@ -192,6 +195,7 @@ fn streaming_replicas(
     let streaming = (CopyKind::Replica, CopyState::Serving, primary.epoch);
     let is_streaming = |node: &NodeId| {
         view.reaches(me, *node)
+            && view.copy(*node, group).is_some_and(|it| !it.is_unfit)
             && view.copy(*node, group).is_some_and(|it| (it.kind, it.state, it.epoch) == streaming)
     };
     assigned.iter().copied().filter(is_streaming).collect()
@@ -206,7 +210,8 @@ fn read_targets(
     state: &State,
     view: &View,
 ) -> Option<rung_db::ReadTargets> {
-    if !state.apps.get(database)?.manifest()?.db?.replica_reads || shard.citus_major.is_some() {
+    let db = state.apps.get(database)?.manifest()?.db?;
+    if !db.replica_reads || shard.citus_major.is_some() {
         return None;
     }
     let (primary, term) = view.primary(shard.group).map_or((me, 0), |(node, it)| (node, it.epoch));
@@ -220,6 +225,7 @@ fn read_targets(
         group: shard.group,
         term,
         primary,
+        in_transactions: db.transaction_reads,
         includes_primary: is_near(&primary),
         replicas: streaming.iter().copied().filter(is_near).collect(),
         // Pools for `DATABASE_REPLICA_URL` may take three quarters.

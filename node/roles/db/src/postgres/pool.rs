@@ -1,4 +1,4 @@
-//! A node's pool of server sessions for one database, and its queue of waiting clients.
+//! A node's pool of sessions on one server, and its queue of waiting clients.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,10 +6,9 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use rung_postgres::{ServerState, Startup};
+use rung_postgres::Startup;
 use tokio::sync::{OnceCell, oneshot};
 
-use super::ServerSession;
 use crate::server::Shared;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,45 +34,57 @@ pub fn shared_parameters(mut startup: Startup) -> Startup {
     startup
 }
 
-pub struct PooledSession {
-    pub session: ServerSession,
-    pub state: ServerState,
-    pub profile: Arc<Profile>,
-    pub opened: Instant,
-    /// The thread that polls its socket. Use from another one costs a wakeup per response.
-    pub thread: ThreadId,
+pub trait Session: Send + 'static {
+    /// Whether its server still has the role for which it was chosen.
+    fn is_current(&self, shared: &Shared) -> bool;
 }
 
-impl PooledSession {
-    pub fn is_current(&self, shared: &Shared) -> bool {
+pub struct PooledSession<S: Session> {
+    pub session: S,
+    profile: Arc<Profile>,
+    opened: Instant,
+    /// The thread that polls its socket. Use from another one costs a wakeup per response.
+    thread: ThreadId,
+}
+
+impl<S: Session> PooledSession<S> {
+    pub fn new(session: S, profile: &Arc<Profile>) -> Box<Self> {
+        let (profile, thread) = (Arc::clone(profile), thread::current().id());
+        Box::new(Self { session, profile, opened: Instant::now(), thread })
+    }
+
+    pub fn suits(&self, profile: &Arc<Profile>, shared: &Shared) -> bool {
+        Arc::ptr_eq(&self.profile, profile) && self.is_current(shared)
+    }
+
+    fn is_current(&self, shared: &Shared) -> bool {
         self.opened.elapsed() < MAX_LIFETIME && self.session.is_current(shared)
     }
 }
 
-struct Waiter {
+struct Waiter<S: Session> {
     profile: Arc<Profile>,
     thread: ThreadId,
     since: Instant,
-    grant: oneshot::Sender<Slot>,
+    grant: oneshot::Sender<Slot<S>>,
 }
 
-#[derive(Default)]
-struct State {
+struct State<S: Session> {
     size: usize,
     /// Slots that are lent, plus idle sessions.
     used: usize,
     /// With the time of their release, oldest first.
-    idle: VecDeque<(Box<PooledSession>, Instant)>,
-    waiters: VecDeque<Waiter>,
+    idle: VecDeque<(Box<PooledSession<S>>, Instant)>,
+    waiters: VecDeque<Waiter<S>>,
     has_sweeper: bool,
 }
 
-impl State {
-    fn next_waiter(&mut self, session: Option<&PooledSession>) -> Option<Waiter> {
+impl<S: Session> State<S> {
+    fn next_waiter(&mut self, session: Option<&PooledSession<S>>) -> Option<Waiter<S>> {
         let cutoff = self.waiters.front()?.since + MAX_OVERTAKE.0;
         let best = session.and_then(|session| {
             let early = self.waiters.iter().take(MAX_OVERTAKE.1).take_while(|it| it.since < cutoff);
-            let suits = |waiter: &Waiter| Arc::ptr_eq(&waiter.profile, &session.profile);
+            let suits = |waiter: &Waiter<S>| Arc::ptr_eq(&waiter.profile, &session.profile);
             let local = early.clone().position(|it| suits(it) && it.thread == session.thread);
             local.or_else(|| early.clone().position(suits))
         });
@@ -81,16 +92,22 @@ impl State {
     }
 }
 
-#[derive(Default)]
-pub struct Pool(Mutex<State>);
+pub struct Pool<S: Session>(Mutex<State<S>>);
 
-/// The right to one server session. Dropping it returns it to the pool, with `session`.
-pub struct Slot {
-    pool: Option<Arc<Pool>>,
-    pub session: Option<Box<PooledSession>>,
+impl<S: Session> Default for Pool<S> {
+    fn default() -> Self {
+        let (idle, waiters) = Default::default();
+        Self(Mutex::new(State { size: 0, used: 0, idle, waiters, has_sweeper: false }))
+    }
 }
 
-impl Drop for Slot {
+/// The right to one server session. Dropping it returns it to the pool, with `session`.
+pub struct Slot<S: Session> {
+    pool: Option<Arc<Pool<S>>>,
+    pub session: Option<Box<PooledSession<S>>>,
+}
+
+impl<S: Session> Drop for Slot<S> {
     fn drop(&mut self) {
         if let Some(pool) = self.pool.take() {
             pool.release(self.session.take());
@@ -98,9 +115,15 @@ impl Drop for Slot {
     }
 }
 
-impl Pool {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl<S: Session> Pool<S> {
+    fn state(&self) -> MutexGuard<'_, State<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The number of slots that clients hold.
+    pub fn lent(&self) -> usize {
+        let state = self.state();
+        state.used - state.idle.len()
     }
 
     pub fn is_exhausted(&self) -> bool {
@@ -108,19 +131,21 @@ impl Pool {
         state.idle.is_empty() && state.used >= state.size.max(1)
     }
 
-    /// Requests a slot. It may come without a session, or with one that must be replaced.
+    /// Requests a slot. It may come without a session, or with one that must be replaced. While
+    /// the pool can grow, a session with a `preference` of zero is not used.
     pub fn request(
         self: &Arc<Self>,
         size: usize,
         profile: &Arc<Profile>,
-        is_preferred: impl Fn(&ServerState) -> bool,
-    ) -> oneshot::Receiver<Slot> {
+        preference: impl Fn(&S) -> u8,
+    ) -> oneshot::Receiver<Slot<S>> {
         let ((grant, granted), thread) = (oneshot::channel(), thread::current().id());
         let mut state = self.state();
         state.size = size;
         let idle = state.idle.iter().map(|(session, _)| session).enumerate();
         let suitable = idle.filter(|(_, it)| Arc::ptr_eq(&it.profile, profile));
-        let best = suitable.max_by_key(|(_, it)| (is_preferred(&it.state), it.thread == thread));
+        let best = suitable.max_by_key(|(_, it)| (preference(&it.session), it.thread == thread));
+        let best = best.filter(|(_, it)| state.used >= size || preference(&it.session) > 0);
         let index = best.map(|(index, _)| index).or((state.used >= size).then_some(0));
         let session = index.and_then(|index| state.idle.remove(index)).map(|(it, _)| it);
         if session.is_none() && state.used >= size {
@@ -141,13 +166,13 @@ impl Pool {
     }
 
     /// Takes back a session that was pinned, or closes it if the pool is full.
-    pub fn adopt(self: &Arc<Self>, shared: &Arc<Shared>, session: Box<PooledSession>) {
+    pub fn adopt(self: &Arc<Self>, shared: &Arc<Shared>, session: Box<PooledSession<S>>) {
         self.state().used += 1;
         self.start_sweeper(shared);
         self.release(Some(session));
     }
 
-    fn release(self: &Arc<Self>, mut session: Option<Box<PooledSession>>) {
+    fn release(self: &Arc<Self>, mut session: Option<Box<PooledSession<S>>>) {
         loop {
             let mut state = self.state();
             let fits = state.used <= state.size;

@@ -3,24 +3,25 @@
 use std::collections::{BTreeMap, HashMap};
 use std::mem::{swap, take};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use rung_postgres::{
-    End, Relay, ServerState, Startup, StatefulNames, Tie, inspect_session, is_one_request,
+    Catalog, Connection, End, Relay, ServerState, Startup, Tie, inspect_session, is_one_request,
 };
 use rung_sql::{SqlError, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use super::pool::{Pool, PooledSession, Profile, Slot, shared_parameters};
+use super::pool::{Pool, PooledSession, Profile, Session, Slot, shared_parameters};
 use super::progress::Progress;
 use super::reads::Router;
 use super::{
-    READY, Refused, begin_with, close, last_words, new_relay, only_reads, place_of, progress_of,
+    READY, Refused, ServerSession, begin_with, close, last_words, new_relay, only_reads, place_of,
+    progress_of,
 };
 use crate::server::{Place, Shared};
 use crate::wire::{WireStream, failed_request, fatal};
@@ -31,8 +32,10 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a client reads from the primary after its replica has lagged.
 const LAG_BACKOFF: Duration = Duration::from_secs(10);
-/// How soon a stateful function that was created through another node is noticed.
-const CATALOG_TTL: Duration = Duration::from_secs(5);
+/// How long a session counts toward its pool while the catalog is loading.
+const CATALOG_GRACE: Duration = Duration::from_secs(1);
+/// How long a client's next request may wait for a check of the schema's version.
+const VERSION_CHECK: Duration = Duration::from_millis(20);
 const READ_BYTES: usize = 4096;
 const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
 const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
@@ -40,24 +43,27 @@ const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
 /// What a node's pooled clients of one database share.
 #[derive(Default)]
 pub struct Pools {
-    primary: Arc<Pool>,
-    replica: Arc<Pool>,
+    primary: Arc<Pool<Backend>>,
+    replica: Arc<Pool<Backend>>,
     profiles: Mutex<HashMap<Startup, Weak<Profile>>>,
-    catalog: Mutex<Catalog>,
     /// Each pinned client holds a clone.
     pins: Mutex<BTreeMap<Tie, Arc<()>>>,
 }
 
-#[derive(Default)]
-struct Catalog {
-    /// With the time of the last query.
-    names: Option<(StatefulNames, Instant)>,
-    /// Counts invalidations.
-    version: u64,
+/// A session that serves whole transactions.
+struct Backend {
+    server: ServerSession,
+    state: ServerState,
+}
+
+impl Session for Backend {
+    fn is_current(&self, shared: &Shared) -> bool {
+        self.server.is_current(shared)
+    }
 }
 
 impl Pools {
-    fn profile(&self, startup: Startup) -> Arc<Profile> {
+    pub fn profile(&self, startup: Startup) -> Arc<Profile> {
         let startup = shared_parameters(startup);
         let mut profiles = self.profiles.lock().unwrap_or_else(PoisonError::into_inner);
         profiles.get(&startup).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -77,31 +83,6 @@ impl Pools {
         let pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
         let counts = pins.iter().map(|(tie, pin)| (tie.text(), Arc::strong_count(pin) - 1));
         counts.filter(|(_, count)| *count > 0).collect()
-    }
-
-    fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Queries the session if the cached names have expired. Other clients use those meanwhile.
-    async fn stateful_names(&self, server: &mut PooledSession) -> Option<StatefulNames> {
-        let version = {
-            let mut catalog = self.catalog();
-            if let Some((names, queried)) = &mut catalog.names {
-                if queried.elapsed() < CATALOG_TTL {
-                    return Some(Arc::clone(names));
-                }
-                *queried = Instant::now();
-            }
-            catalog.version
-        };
-        let query = rung_postgres::stateful_names(&mut server.session.server);
-        let names = timeout(CATALOG_TTL, query).await.ok()?.ok()?;
-        let mut catalog = self.catalog();
-        if catalog.version == version {
-            catalog.names = Some((Arc::clone(&names), Instant::now()));
-        }
-        Some(names)
     }
 }
 
@@ -124,6 +105,8 @@ impl PooledClient {
         place: &Place,
     ) -> Result<(Self, BytesMut), Refused> {
         let progress = progress_of(shared, &startup.database);
+        // Its session opens first, because those of the pool may fill the server.
+        progress.catalog.latest();
         let (profile, relay) =
             (progress.pools.profile(startup.clone()), new_relay(shared, &startup));
         let client =
@@ -148,7 +131,7 @@ impl PooledClient {
     }
 
     /// The pool for the next transaction, and whether it is that of a replica.
-    fn pool(&self) -> (Arc<Pool>, bool) {
+    fn pool(&self) -> (Arc<Pool<Backend>>, bool) {
         let (startup, pools) = (&self.profile.startup, &self.progress.pools);
         let reads = only_reads(startup)
             && self.lagged.is_none_or(|at| at.elapsed() > LAG_BACKOFF)
@@ -160,32 +143,31 @@ impl PooledClient {
         &self,
         reads: bool,
         wait: Duration,
-    ) -> Result<(Box<PooledSession>, BytesMut), Refused> {
-        let (profile, startup) = (Arc::clone(&self.profile), self.profile.startup.clone());
+    ) -> Result<(Box<PooledSession<Backend>>, BytesMut), Refused> {
+        let startup = self.profile.startup.clone();
         let login = begin_with(&self.shared, startup, Relay::default(), reads, wait);
         let (session, greeting) = Box::pin(login).await?;
-        let (state, thread) = (ServerState::new(&greeting), std::thread::current().id());
-        let server = PooledSession { session, state, profile, opened: Instant::now(), thread };
-        Ok((Box::new(server), greeting))
+        let backend = Backend { server: session, state: ServerState::new(&greeting) };
+        Ok((PooledSession::new(backend, &self.profile), greeting))
     }
 
     /// Waits for a server session and attaches the client's state to it.
     async fn acquire(
         &self,
-        pool: &Arc<Pool>,
+        pool: &Arc<Pool<Backend>>,
         reads: bool,
-    ) -> Result<(Slot, Box<PooledSession>), Refused> {
+    ) -> Result<(Slot<Backend>, Box<PooledSession<Backend>>), Refused> {
         let shared = &self.shared;
         loop {
             let size = shared.pool_size(&self.profile.startup.database).unwrap_or(self.size);
-            let granted =
-                pool.request(size, &self.profile, |it| self.relay.memory().was_last_on(it));
+            let granted = pool.request(size, &self.profile, |it| {
+                1 + u8::from(self.relay.memory().was_last_on(&it.state))
+            });
             let Ok(mut slot) = granted.await else { continue };
             let reused = slot.session.take().and_then(|mut it| {
                 // An idle server only sends something when it exits.
-                let is_silent = it.session.server.read(&mut [0]).now_or_never().is_none();
-                let suits = Arc::ptr_eq(&it.profile, &self.profile) && it.is_current(shared);
-                (is_silent && suits).then_some(it)
+                let is_silent = it.session.server.server.read(&mut [0]).now_or_never().is_none();
+                (is_silent && it.suits(&self.profile, shared)).then_some(it)
             });
             let opened = match reused {
                 Some(server) => Ok(server),
@@ -196,10 +178,10 @@ impl PooledClient {
             };
             match opened {
                 Ok(mut server) => {
-                    if let Some(names) = self.progress.pools.stateful_names(&mut server).await {
-                        self.relay.memory().attach(take(&mut server.state), names);
-                        return Ok((slot, server));
-                    }
+                    let has_version =
+                        self.progress.catalog.latest().is_some_and(|it| it.version.is_some());
+                    self.relay.memory().attach(take(&mut server.session.state), has_version);
+                    return Ok((slot, server));
                 }
                 Err(refused) if !refused.is_server_full() => return Err(refused),
                 Err(_) => {}
@@ -226,8 +208,10 @@ impl PooledClient {
                 return;
             }
             let served = match router.respond(&mut client, &mut input, &self.relay, place).await {
-                Some(response) => respond(&mut client, &mut input, &response).await,
-                None => self.transaction(&mut client, &mut input, place).await,
+                Ok(()) if !input.is_empty() => {
+                    self.transaction(&mut client, &mut input, &mut router, place).await
+                }
+                served => served,
             };
             if let Err(last_words) = served {
                 break last_words;
@@ -241,6 +225,7 @@ impl PooledClient {
         &mut self,
         client: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut BytesMut,
+        router: &mut Router,
         place: &Place,
     ) -> Result<(), Option<BytesMut>> {
         let (pool, reads) = self.pool();
@@ -269,8 +254,8 @@ impl PooledClient {
             Err(Refused::ByServer(message)) => return Err(Some(message)),
         };
         let mut _pin;
-        server.state = loop {
-            let session = &mut server.session;
+        server.session.state = loop {
+            let session = &mut server.session.server;
             swap(&mut session.relay, &mut self.relay);
             let end = Box::pin(super::relay(&self.shared, client, input, session, place)).await;
             swap(&mut session.relay, &mut self.relay);
@@ -280,20 +265,18 @@ impl PooledClient {
                 End::Moves => return Ok(()),
                 end => return Err(last_words(end)),
             }
-            let tie = self.relay.memory().tie();
-            if tie.is_some() {
-                let inspection =
-                    timeout(WAIT_TIMEOUT, inspect_session(&mut session.server, &self.relay));
-                let Ok(Ok(notifications)) = Box::pin(inspection).await else {
-                    return Err(tie.map(End::Tied).and_then(last_words));
+            if !self.relay.memory().is_between() {
+                router.respond(client, input, &self.relay, place).await?;
+                continue;
+            }
+            let catalog =
+                match self.progress.catalog.latest().filter(|it| self.relay.memory().ran_on(it)) {
+                    None => Box::pin(self.newer_catalog(client, input, &mut slot)).await,
+                    known => known,
                 };
-                respond(client, &mut BytesMut::new(), &notifications).await?;
-            }
+            let Some(catalog) = catalog else { continue };
+            inspect(client, &mut session.server, &self.relay, &catalog).await?;
             let mut memory = self.relay.memory();
-            if memory.pooled.as_mut().is_some_and(|pooled| take(&mut pooled.has_created)) {
-                let mut catalog = self.progress.pools.catalog();
-                *catalog = Catalog { names: None, version: catalog.version + 1 };
-            }
             let detached = memory.detach();
             _pin = memory.tie().map(|tie| self.progress.pools.pin(tie));
             drop(memory);
@@ -312,11 +295,53 @@ impl PooledClient {
         Ok(())
     }
 
+    /// Waits for the catalog that can judge the last transaction. If a request arrives while it
+    /// loads, this returns `None`, and the client continues on the same session.
+    async fn newer_catalog(
+        &self,
+        client: &mut (impl AsyncRead + Unpin),
+        input: &mut BytesMut,
+        slot: &mut Option<Slot<Backend>>,
+    ) -> Option<Arc<Catalog>> {
+        loop {
+            let request = async {
+                // Otherwise a busy client would always be first, and never give up its session.
+                sleep(VERSION_CHECK).await;
+                input.reserve(READ_BYTES);
+                if input.is_empty() {
+                    let _ = client.read_buf(input).await;
+                }
+            };
+            tokio::select! {
+                Some(catalog) = self.progress.catalog.current() => return Some(catalog),
+                () = request => break,
+                () = sleep(CATALOG_GRACE) => *slot = None,
+            }
+        }
+        *slot = None;
+        self.relay.memory().tie_until_inspected(Tie::Function);
+        None
+    }
+
     fn timed_out(&self) -> Refused {
         self.shared.sessions_refused.fetch_add(1, Ordering::Relaxed);
         let message = format!("no server session became free within {WAIT_TIMEOUT:?}");
         let hint = "look for long transactions in pg_stat_activity, or raise [db] pool_size";
         Refused::ByNode(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message).hint(hint))
+    }
+}
+
+/// Reads the state of an idle session from its server, if that may have changed.
+pub(super) async fn inspect(
+    client: &mut (impl AsyncWrite + Unpin),
+    server: &mut Connection,
+    relay: &Relay,
+    catalog: &Catalog,
+) -> Result<(), Option<BytesMut>> {
+    match timeout(WAIT_TIMEOUT, inspect_session(server, relay, catalog)).await {
+        Ok(Ok(notifications)) if notifications.is_empty() => Ok(()),
+        Ok(Ok(notifications)) => respond(client, &mut BytesMut::new(), &notifications).await,
+        _ => Err(relay.memory().tie().map(End::Tied).and_then(last_words)),
     }
 }
 

@@ -3,23 +3,23 @@
 //! This node notes whenever one of its clients has written. The next read at a copy asks the
 //! primary how far it is, once for all who wait, and waits until the copy is there.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rung_postgres::{Connection, Probe, Problem};
+use rung_postgres::{CatalogCache, Connection, Primary, Probe, Problem};
 use rung_proto::{GroupId, NodeId};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::server::Shared;
 
 /// A copy that is not there by then is left for the primary.
 const PATIENCE: Duration = Duration::from_secs(1);
 const ASK_AGAIN: Duration = Duration::from_millis(1);
 /// How soon a server is tried again that did not answer.
 const AGAIN: Duration = Duration::from_millis(50);
-/// How long a database that has stateful functions is not searched again.
-const STATEFUL: Duration = Duration::from_secs(10);
 
 /// What this node knows of the servers of a database.
 #[derive(Default)]
@@ -32,15 +32,13 @@ pub struct Progress {
     group: AtomicU64,
     primary: Mutex<Known>,
     copy: Mutex<Known>,
-    /// When the last search for stateful functions began, and whether it found one.
-    stateful: Mutex<Option<(Instant, bool)>>,
     /// Held by a cancel request, so that those take at most one reserved connection.
     pub cancel: Mutex<()>,
     /// Each session on the primary that passes through this node holds a clone.
     pub sessions: Arc<()>,
     pub pools: super::pooled::Pools,
-    pub sharded: Arc<rung_postgres::sharded::CatalogCache>,
-    pub replicas: Arc<super::replicas::Replicas>,
+    pub catalog: Arc<CatalogCache>,
+    pub replicas: super::replicas::Replicas,
 }
 
 /// How far a server is.
@@ -57,56 +55,44 @@ pub type Way = Result<(Connection, NodeId), String>;
 
 impl Known {
     /// Queries the server on that node, through a session that is kept.
-    async fn ask<T, F: Future<Output = Way>>(
+    async fn ask<F: Future<Output = Way>>(
         &mut self,
         database: &str,
         node: Option<NodeId>,
         connect: impl Fn() -> F,
-        query: fn(&Probe) -> BoxFuture<'_, Result<T, Problem>>,
-    ) -> Result<T, Problem> {
+    ) -> Result<u64, Problem> {
         if let Some((at, probe)) = &self.server
             && Some(*at) == node
-            && let Ok(result) = query(probe).await
+            && let Ok(result) = probe.position().await
         {
             return Ok(result);
         }
         self.server = None;
         let (server, at) = connect().await.map_err(Problem)?;
         let probe = Probe::begin(server, database).await?;
-        let result = query(&probe).await?;
+        let result = probe.position().await?;
         self.server = Some((at, probe));
         Ok(result)
     }
 }
 
-fn wal_position(probe: &Probe) -> BoxFuture<'_, Result<u64, Problem>> {
-    Box::pin(probe.position())
+struct PrimaryOf(Weak<Shared>, String);
+
+impl Primary for PrimaryOf {
+    fn id(&self) -> Option<(u64, u64)> {
+        let place = super::place_of(&*self.0.upgrade()?, &self.1).ok()?;
+        Some((place.group.0, place.node.map_or(0, |node| node.0)))
+    }
+
+    fn connect(&self) -> BoxFuture<'_, Option<Connection>> {
+        Box::pin(async { Some(super::connect(&*self.0.upgrade()?, &self.1).await.ok()?.0) })
+    }
 }
 
 impl Progress {
-    /// Whether functions of the database may change a session's state unnoticed. True also when
-    /// the primary does not respond. Concurrent callers share one query.
-    pub async fn has_stateful_functions<P: Future<Output = Way>>(
-        &self,
-        database: &str,
-        (leads, primary): (Option<NodeId>, impl Fn() -> P),
-    ) -> bool {
-        let called = Instant::now();
-        let search = async {
-            let mut last = self.stateful.lock().await;
-            match *last {
-                Some((began, true)) if began.elapsed() < STATEFUL => return true,
-                Some((began, found)) if began > called => return found,
-                _ => {}
-            }
-            let (began, mut known) = (Instant::now(), self.primary.lock().await);
-            let found = known
-                .ask(database, leads, primary, |it| Box::pin(it.has_stateful_functions()))
-                .await;
-            *last = found.as_ref().ok().map(|found| (began, *found));
-            found.unwrap_or(true)
-        };
-        timeout_at(called + PATIENCE, search).await.unwrap_or(true)
+    pub fn new(shared: &Shared, database: &str) -> Self {
+        let primary = Box::new(PrimaryOf(shared.this.clone(), database.to_owned()));
+        Self { catalog: CatalogCache::new(database, primary), ..Self::default() }
     }
 
     /// A copy that has started again may have to replay once more what it had.
@@ -134,7 +120,7 @@ impl Progress {
                 break known.position;
             }
             let writes = self.writes.load(Ordering::Acquire);
-            match timeout_at(until, known.ask(database, leads, &primary, wal_position)).await {
+            match timeout_at(until, known.ask(database, leads, &primary)).await {
                 Ok(Ok(position)) => {
                     (known.position, known.writes) = (position, writes);
                     break position;
@@ -150,7 +136,7 @@ impl Progress {
             if position == 0 || is_there && known.position >= position {
                 return true;
             }
-            let asked = known.ask(database, Some(follows), &copy, wal_position);
+            let asked = known.ask(database, Some(follows), &copy);
             let pause = match timeout_at(until, asked).await {
                 Ok(Ok(replayed)) if replayed >= position => {
                     known.position = replayed;

@@ -1,20 +1,24 @@
 //! Routes a client's queries to replicas; [`rung_postgres::reads`] describes the protocol.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
-use rung_postgres::reads::{Read, Reason, ReplicaSession, Response};
+use rung_postgres::reads::{Read, Reason, ReplicaSession};
 use rung_postgres::{Relay, Startup, Told, is_one_request};
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
+use super::pool::{PooledSession, Profile};
+use super::pooled::{inspect, respond};
 use super::progress::Progress;
-use super::replicas::{Replicas, Server};
-use super::{OPEN, PIECE, PostgresPlaces, only_reads, progress_of};
+use super::replicas::Server;
+use super::{OPEN, PIECE, PostgresPlaces, ServerSession, only_reads, progress_of};
+use crate::rows::Rows;
 use crate::server::{Place, Shared};
 use crate::statistics;
 use crate::wire::failed_request;
@@ -36,6 +40,8 @@ pub struct ReadTargets {
     pub replicas: Vec<NodeId>,
     /// This node's limit of sessions on each replica.
     pub max_sessions: usize,
+    /// Whether queries inside transactions are spread too.
+    pub in_transactions: bool,
 }
 
 /// `None` unless the client's queries are routed.
@@ -48,7 +54,9 @@ pub(super) fn targets(shared: &Shared, startup: &Startup) -> Option<Arc<ReadTarg
 pub(super) struct Router {
     shared: Arc<Shared>,
     progress: Arc<Progress>,
-    startup: Arc<Startup>,
+    profile: Arc<Profile>,
+    /// Identifies the client to shared sessions.
+    id: u64,
     /// See [`rung_postgres::reads::session_defaults`].
     defaults: Option<i64>,
 }
@@ -56,91 +64,132 @@ pub(super) struct Router {
 impl Router {
     pub fn new(shared: &Arc<Shared>, startup: &Startup, defaults: Option<i64>) -> Self {
         let progress = progress_of(shared, &startup.database);
-        let startup = Arc::new(super::pool::shared_parameters(startup.clone()));
-        Self { shared: Arc::clone(shared), progress, startup, defaults }
+        static CLIENTS: AtomicU64 = AtomicU64::new(0);
+        let (profile, id) =
+            (progress.pools.profile(startup.clone()), CLIENTS.fetch_add(1, Ordering::Relaxed));
+        Self { shared: Arc::clone(shared), progress, profile, id, defaults }
     }
 
-    /// The response to the request in `input`, or `None` if the primary must run it.
+    /// Updates what is known about an unpooled client's session, before its next transaction.
+    pub async fn inspect(
+        &self,
+        client: &mut (impl AsyncWrite + Unpin),
+        session: &mut ServerSession,
+    ) -> Result<(), Option<BytesMut>> {
+        let catalog =
+            self.progress.catalog.latest().filter(|_| session.relay.memory().is_between());
+        let Some(catalog) = catalog else { return Ok(()) };
+        inspect(client, &mut session.server, &session.relay, &catalog).await
+    }
+
+    /// Serves the request in `input`, or leaves there what the primary must run.
     pub async fn respond(
         &mut self,
-        client: &mut (impl AsyncRead + Unpin),
+        client: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut BytesMut,
         relay: &Relay,
         place: &Place,
-    ) -> Option<BytesMut> {
-        let targets = targets(&self.shared, &self.startup)?;
+    ) -> Result<(), Option<BytesMut>> {
+        let Some(targets) = targets(&self.shared, &self.profile.startup) else { return Ok(()) };
         if !is_one_request(input) {
             input.reserve(4 * PIECE);
             // The relay notices a closed connection.
             let _ = client.read_buf(input).now_or_never();
         }
+        let is_in_transaction = !relay.memory().is_between();
         let mut canceled = place.cancellation().listen();
         let outcome = tokio::select! {
-            outcome = Box::pin(self.route(&targets, input, relay)) => outcome,
-            Ok(()) = canceled.changed(), if is_one_request(input) => {
-                let message = "canceling statement due to user request";
-                return Some(failed_request(&SqlError::new(SqlState::QUERY_CANCELED, message)));
-            }
+            outcome = Box::pin(self.route(&targets, input, relay)) => Some(outcome),
+            Ok(()) = canceled.changed(), if is_one_request(input) => None,
         };
-        self.progress.replicas.count(outcome.as_ref().err().copied());
-        outcome.ok()
+        outcome.iter().for_each(|it| self.progress.replicas.count(it.as_ref().err().copied()));
+        match outcome {
+            None if is_in_transaction => abort(input, "user request"),
+            None => {
+                let message = "canceling statement due to user request";
+                let response = failed_request(&SqlError::new(SqlState::QUERY_CANCELED, message));
+                respond(client, input, &response).await?;
+            }
+            Some(Ok((_, true))) if is_in_transaction => abort(input, "statement timeout"),
+            Some(Ok((response, _))) => {
+                let (mut offset, mut piece) = (0, Vec::new());
+                while offset < response.length() {
+                    piece.clear();
+                    offset += response.read(offset, 4 * PIECE, &mut piece).or(Err(None))? as u64;
+                    respond(client, input, &piece).await?;
+                }
+            }
+            Some(Err(Reason::Schema)) => self.progress.catalog.invalidate(),
+            Some(Err(_)) => {}
+        }
+        Ok(())
     }
 
+    /// Returns the response, and whether it is a statement timeout.
     async fn route(
         &mut self,
         targets: &ReadTargets,
         request: &[u8],
         relay: &Relay,
-    ) -> Result<BytesMut, Reason> {
-        let replicas = Arc::clone(&self.progress.replicas);
-        let read = relay.memory().as_read(request)?;
+    ) -> Result<(Rows, bool), Reason> {
+        let catalog = self.progress.catalog.latest();
+        let mut read =
+            relay.memory().as_read(request, catalog.as_deref(), targets.in_transactions)?;
         let is_pooled = relay.memory().pooled.is_some();
         if str::from_utf8(&read.text).ok().and_then(rung_sql::kept_for).is_some() {
             return Err(Reason::Cached);
         }
-        let (traced, startup) = (Told::find(request), Arc::clone(&self.startup));
-        let mut slot = replicas.acquire(targets, &startup, &read, is_pooled)?;
-        let (server, mut places) = (slot.server, self.shared.config.postgres.clone());
+        let (traced, profile) = (Told::find(request), Arc::clone(&self.profile));
+        let preference = |it: &ReplicaSession| {
+            u8::from(it.has_settings_of(&read)) + u8::from(it.client == Some(self.id))
+        };
+        let (server, mut slot) =
+            self.progress.replicas.acquire(&self.shared, targets, &profile, preference)?;
+        // Outside the slot, so that a query that is abandoned closes its session.
+        let mut session = slot.session.take();
+        session.take_if(|it| !it.suits(&profile, &self.shared) || !it.session.is_reusable());
+        let mut places = self.shared.config.postgres.clone();
         let has_left = |places: &Arc<PostgresPlaces>| {
-            let now = places.get(&startup.database).and_then(|it| it.read_targets.as_ref());
+            let now = places.get(&profile.startup.database).and_then(|it| it.read_targets.as_ref());
             now.is_none_or(|it| it.term != targets.term || !it.replicas.contains(&server.node))
         };
-        let run = self.run(&replicas, targets, server, &mut slot.session, &read, is_pooled);
         let outcome = tokio::select! {
-            outcome = run => outcome,
+            outcome = self.run(targets, server, &mut session, &mut read, is_pooled) => outcome,
             _ = places.wait_for(has_left) => Err(Reason::Unavailable),
         };
-        replicas.release(slot, startup, &read, outcome.as_ref().err().copied());
-        let Response { messages, has_failed, .. } = outcome?;
+        slot.session = session.take_if(|it| it.session.is_reusable());
+        self.progress.replicas.record(server, outcome.as_ref().err().copied());
+        let (response, has_failed) = outcome?;
         relay.memory().note_read(&read);
         self.shared.statistics.relayed((!has_failed).into(), has_failed.into());
         if let Some(Told { trace, text, since }) = traced {
             statistics::tell(trace, &text, since, server.node, "on PostgreSQL");
         }
-        Ok(messages)
+        Ok((response, has_failed))
     }
 
     async fn run(
         &mut self,
-        replicas: &Replicas,
         targets: &ReadTargets,
         server: Server,
-        session: &mut Option<ReplicaSession>,
-        read: &Read<'_>,
+        session: &mut Option<Box<PooledSession<ReplicaSession>>>,
+        read: &mut Read<'_>,
         is_pooled: bool,
-    ) -> Result<Response, Reason> {
-        let (shared, startup) = (&*self.shared, &*self.startup);
+    ) -> Result<(Rows, bool), Reason> {
+        let (shared, startup) = (&*self.shared, &self.profile.startup);
         let primary = Server { node: targets.primary, ..server };
-        let index = || replicas.read_index(shared, &startup.database, primary);
+        let index = || self.progress.replicas.read_index(shared, &startup.database, primary);
         let session = match session {
-            Some(session) => session,
-            None => session.insert(within(OPEN, server.open_replica(shared, startup)).await?),
+            Some(pooled) => &mut pooled.session,
+            None => {
+                let opened = within(OPEN, server.open_replica(shared, startup)).await?;
+                &mut session.insert(PooledSession::new(opened, &self.profile)).session
+            }
         };
         let prepare = async {
             session.configure(read).await?;
             let index = index().await?;
             session.catch_up(&index).await?;
-            replicas.catalog(session).await?.check(&read.text, is_pooled)?;
             Ok(index)
         };
         let first = within(OPEN, prepare).await?;
@@ -148,7 +197,9 @@ impl Router {
         if !is_pooled && self.defaults != session.defaults {
             return Err(Reason::Session);
         }
-        let response = within(QUERY_TIMEOUT, session.run(read, &first)).await?;
+        let mut messages = Rows::new(&shared.spool);
+        let spool = |part: &[u8]| messages.append(part, 0).or(Err(Reason::Large));
+        let response = within(QUERY_TIMEOUT, session.run((self.id, read), &first, spool)).await?;
         let confirm = async {
             while !response.ahead.is_empty() && !index().await?.includes(&response.ahead) {
                 sleep(CONFIRM_INTERVAL).await;
@@ -156,8 +207,17 @@ impl Router {
             Ok(())
         };
         within(CONFIRM_TIMEOUT, confirm).await?;
-        Ok(response)
+        Ok((messages, response.has_failed))
     }
+}
+
+/// Replaces a request with one that is canceled on the primary, which aborts its transaction.
+fn abort(request: &mut BytesMut, cause: &str) {
+    let query = format!("SELECT information_schema.rung_cancel('{cause}')\0");
+    request.clear();
+    request.put_u8(b'Q');
+    request.put_u32(4 + query.len() as u32);
+    request.put_slice(query.as_bytes());
 }
 
 async fn within<T>(

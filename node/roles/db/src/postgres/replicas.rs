@@ -1,15 +1,15 @@
-//! What a node's clients of one database share for replica reads: sessions, the read index and
-//! the catalog.
+//! What a node's clients of one database share for replica reads: pools and the read index.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rung_postgres::reads::{Catalog, IndexSession, Read, ReadIndex, Reason, ReplicaSession};
+use rung_postgres::reads::{IndexSession, ReadIndex, Reason, ReplicaSession};
 use rung_postgres::{Connection, Startup};
 use rung_proto::api::ReplicaReads;
 use rung_proto::{GroupId, NodeId};
 
+use super::pool::{Pool, Profile, Session, Slot};
 use super::reads::ReadTargets;
 use super::{PRIMARY_OF, REPLICA_OF, place_of, reach};
 use crate::server::Shared;
@@ -18,10 +18,6 @@ use crate::server::Shared;
 const WEIGHTS: (usize, usize) = (2, 3);
 /// How long a replica gets no queries after it has lagged or failed.
 const BACKOFF: Duration = Duration::from_secs(1);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a catalog sends queries to the primary before it is loaded again.
-const CATALOG_TTL: Duration = Duration::from_secs(30);
-const MAX_LARGE_QUERIES: usize = 32;
 
 /// A server in one term. WAL positions and transaction IDs of different terms are not comparable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -55,32 +51,25 @@ impl Server {
     }
 }
 
-/// The right to one session on a replica.
-pub struct Slot {
-    pub server: Server,
-    pub session: Option<ReplicaSession>,
-    _busy: Arc<()>,
+impl Session for ReplicaSession {
+    /// Each server and term has its own pool.
+    fn is_current(&self, _: &Shared) -> bool {
+        true
+    }
 }
 
 #[derive(Default)]
 struct Replica {
-    /// With the time of their release, oldest first.
-    idle: Vec<(ReplicaSession, Arc<Startup>, Instant)>,
-    /// Each slot holds a clone.
-    busy: Arc<()>,
+    pool: Arc<Pool<ReplicaSession>>,
     failure: Option<(Reason, Instant)>,
 }
 
 impl Replica {
-    fn busy(&self) -> usize {
-        Arc::strong_count(&self.busy) - 1
-    }
-
     fn refusal(&self, max_sessions: usize) -> Option<Reason> {
         match self.failure {
             // Until a query has succeeded again, only one at a time risks the delay.
-            Some((reason, at)) if at.elapsed() < BACKOFF || self.busy() > 0 => Some(reason),
-            _ => (self.busy() >= max_sessions).then_some(Reason::Busy),
+            Some((reason, at)) if at.elapsed() < BACKOFF || self.pool.lent() > 0 => Some(reason),
+            _ => (self.pool.lent() >= max_sessions).then_some(Reason::Busy),
         }
     }
 }
@@ -89,12 +78,8 @@ impl Replica {
 struct State {
     replicas: HashMap<Server, Replica>,
     turn: usize,
-    catalog: Option<Arc<Catalog>>,
-    /// Recent queries whose results were too large.
-    large: HashSet<Vec<u8>>,
     /// `None` counts the queries that replicas served.
     counts: BTreeMap<Option<Reason>, u64>,
-    has_sweeper: bool,
 }
 
 #[derive(Default)]
@@ -102,7 +87,6 @@ pub struct Replicas {
     state: Mutex<State>,
     /// With the time at which its last index was requested.
     primary: tokio::sync::Mutex<Option<(Server, IndexSession, Instant)>>,
-    loading: tokio::sync::Mutex<()>,
 }
 
 impl Replicas {
@@ -129,25 +113,20 @@ impl Replicas {
 
     /// Chooses a server in turn, and an idle session there if one suits the client.
     pub fn acquire(
-        self: &Arc<Self>,
+        &self,
+        shared: &Arc<Shared>,
         targets: &ReadTargets,
-        startup: &Arc<Startup>,
-        read: &Read<'_>,
-        is_pooled: bool,
-    ) -> Result<Slot, Reason> {
-        self.cached_catalog().map_or(Ok(()), |it| it.check(&read.text, is_pooled))?;
+        profile: &Arc<Profile>,
+        preference: impl Fn(&ReplicaSession) -> u8,
+    ) -> Result<(Server, Slot<ReplicaSession>), Reason> {
         let (mut state, count) = (self.state(), targets.replicas.len());
         state.turn = state.turn.wrapping_add(1);
         let shares = count * WEIGHTS.1 + usize::from(targets.includes_primary) * WEIGHTS.0;
         let turn = state.turn % shares.max(1);
-        if state.large.contains(&read.text) {
-            return Err(Reason::Large);
-        } else if count > 0 && turn >= count * WEIGHTS.1 {
+        if count > 0 && turn >= count * WEIGHTS.1 {
             return Err(Reason::Share);
         }
-        if !std::mem::replace(&mut state.has_sweeper, true) {
-            tokio::spawn(Arc::clone(self).sweep());
-        }
+        state.replicas.retain(|it, _| (it.group, it.term) == (targets.group, targets.term));
         let mut reason = Reason::NoReplica;
         for node in targets.replicas.iter().cycle().skip(turn).take(count) {
             let server = Server { group: targets.group, term: targets.term, node: *node };
@@ -156,54 +135,18 @@ impl Replicas {
                 reason = refusal;
                 continue;
             }
-            let is_full = replica.busy() + replica.idle.len() >= targets.max_sessions;
-            let (idle, _busy) = (&mut replica.idle, Arc::clone(&replica.busy));
-            let same = idle.iter().rposition(|it| it.1 == *startup && it.0.has_settings_of(read));
-            let oldest =
-                || is_full.then(|| idle.iter().position(|it| it.1 == *startup).unwrap_or(0));
-            let found = same.or_else(oldest).map(|index| idle.remove(index));
-            drop(state);
-            let session = found.filter(|it| it.1 == *startup).map(|it| it.0);
-            let session = session.and_then(|mut it| it.is_reusable().then_some(it));
-            return Ok(Slot { server, session, _busy });
+            let slot = replica.pool.request(targets.max_sessions, profile, preference).try_recv();
+            replica.pool.start_sweeper(shared);
+            return Ok((server, slot.or(Err(Reason::Busy))?));
         }
         Err(reason)
     }
 
-    pub fn release(
-        &self,
-        mut slot: Slot,
-        startup: Arc<Startup>,
-        read: &Read<'_>,
-        error: Option<Reason>,
-    ) {
-        let session = slot.session.take_if(ReplicaSession::is_reusable);
-        let (mut state, now) = (self.state(), Instant::now());
-        if error == Some(Reason::Large) && state.large.len() < MAX_LARGE_QUERIES {
-            state.large.insert(read.text.clone());
-        }
-        let replica = state.replicas.entry(slot.server).or_default();
+    /// Records how a query on a replica has ended.
+    pub fn record(&self, server: Server, error: Option<Reason>) {
         let failure = error.filter(|it| matches!(it, Reason::Lag | Reason::Unavailable));
-        replica.failure = failure.map(|reason| (reason, now));
-        replica.idle.extend(session.map(|session| (session, startup, now)));
-    }
-
-    /// Closes idle sessions, until none is open.
-    async fn sweep(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(IDLE_TIMEOUT).await;
-            let mut state = self.state();
-            state.large.clear();
-            state.replicas.retain(|_, replica| {
-                replica.idle.retain(|(.., since)| since.elapsed() < IDLE_TIMEOUT);
-                replica.busy() + replica.idle.len() > 0
-            });
-            if state.replicas.is_empty() {
-                state.has_sweeper = false;
-                break;
-            }
-        }
-        *self.primary.lock().await = None;
+        self.state().replicas.entry(server).or_default().failure =
+            failure.map(|reason| (reason, Instant::now()));
     }
 
     /// An index that was requested after this call began. Concurrent callers share one request.
@@ -233,20 +176,5 @@ impl Replicas {
             session.refresh().await.map_err(|_| Reason::Unavailable)?;
         }
         Ok(slot.insert((primary, session, requested)).1.last().clone())
-    }
-
-    fn cached_catalog(&self) -> Option<Arc<Catalog>> {
-        self.state().catalog.clone().filter(|it| it.loaded.elapsed() < CATALOG_TTL)
-    }
-
-    /// The catalog as the session sees it. While one client loads it, the others use the primary.
-    pub async fn catalog(&self, session: &mut ReplicaSession) -> Result<Arc<Catalog>, Reason> {
-        if let Some(catalog) = self.cached_catalog().filter(|it| session.agrees_with(it)) {
-            return Ok(catalog);
-        }
-        let _only_one = self.loading.try_lock().map_err(|_| Reason::Busy)?;
-        let catalog = Arc::new(session.catalog().await?);
-        self.state().catalog = Some(Arc::clone(&catalog));
-        Ok(catalog)
     }
 }

@@ -5,17 +5,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rung_postgres::{Found, Keep, Shelf, Startup};
+use rung_postgres::{Found, IsStateKnown, Keep, Shelf, Startup};
 use rung_proto::trace::TraceId;
 use tokio::time::timeout;
 
-use super::{connect, only_reads, place_of, progress_of};
+use super::{only_reads, progress_of};
 use crate::kept::Key;
 use crate::server::Shared;
 use crate::statistics::{self, Served};
 
 /// How long a request waits for another that is the same.
 const TURN: Duration = Duration::from_secs(10);
+/// A request bypasses the cache if the catalog takes longer.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What is kept for the sessions that begin alike.
 pub struct AppShelf {
@@ -31,13 +33,6 @@ impl AppShelf {
             parts.extend([name.as_bytes(), value.as_bytes()]);
         }
         Key::of_parts(&parts)
-    }
-
-    async fn has_stateful_functions(&self) -> bool {
-        let (shared, database) = (&*self.shared, &self.startup.database);
-        let leads = place_of(shared, database).ok().and_then(|place| place.node);
-        let primary = (leads, || connect(shared, database));
-        progress_of(shared, database).has_stateful_functions(database, primary).await
     }
 }
 
@@ -63,7 +58,12 @@ impl Shelf for AppShelf {
         rung_sql::kept_for(std::str::from_utf8(statement).ok()?)
     }
 
-    fn find(&self, request: Vec<u8>, time: Duration) -> BoxFuture<'_, Found> {
+    fn find<'a>(
+        &'a self,
+        request: Vec<u8>,
+        time: Duration,
+        is_known: &'a IsStateKnown<'a>,
+    ) -> BoxFuture<'a, Found> {
         let key = self.key(&request);
         Box::pin(async move {
             let kept = || {
@@ -71,11 +71,13 @@ impl Shelf for AppShelf {
                 self.shared.statistics.served(Served::ReadKept);
                 Some(Found::Answer((*answer).clone()))
             };
-            if let Some(found) = kept() {
+            let catalog = Arc::clone(&progress_of(&self.shared, &self.startup.database).catalog);
+            // The catalog is at least as new as any stored result.
+            if let Some(found) = catalog.latest().filter(|it| is_known(it)).and_then(|_| kept()) {
                 return found;
             }
-            // Nothing is stored for such a database, so a hit needs no check.
-            if self.has_stateful_functions().await {
+            let current = timeout(CATALOG_TIMEOUT, catalog.current()).await.ok().flatten();
+            if !current.is_some_and(|it| is_known(&it)) {
                 return Found::Bypass;
             }
             let turn = timeout(TURN, self.shared.spared.turn(key).lock_owned()).await.ok();

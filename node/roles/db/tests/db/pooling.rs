@@ -59,9 +59,11 @@ fn clients_of_a_postgresql_server_are_isolated_with_and_without_pooling() {
     let places = watch::Sender::new(Arc::new(PostgresPlaces::from([("app".to_owned(), place)])));
     let cluster = Cluster::start(2, 1, |config| config.postgres = places.subscribe());
     let mut admin = postgres.client("app");
+    admin.run(rung_postgres::INSTALL_SCHEMA_VERSION);
     process_ids_are_real(&cluster, &mut admin);
     cluster.nodes[0].server().set_pool_sizes([("app".to_owned(), 1)].into());
     hidden_state_is_reset(&cluster);
+    code_from_another_node_is_noticed_at_once(&cluster, &mut admin);
     pinned_clients_leave_the_pool(&cluster);
     released_state_unpins_and_settings_follow(&cluster);
     migrations_invalidate_statements_as_on_a_direct_session(&cluster, &postgres);
@@ -108,7 +110,7 @@ fn hidden_state_is_reset(cluster: &Cluster) {
         "CREATE SEQUENCE ids;
          CREATE FUNCTION hidden(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'",
     );
-    let (clean, pid) = (second.value(STATE), second.value(PID));
+    let clean = second.value(STATE);
     let draws = [(); 2].map(|()| {
         first.run("SELECT setseed(0.5)");
         second.value("SELECT random()")
@@ -116,7 +118,12 @@ fn hidden_state_is_reset(cluster: &Cluster) {
     assert_ne!(draws[0], draws[1]);
     for statement in PINNING.into_iter().chain(["SET ROLE pg_monitor", "SELECT nextval('ids')"]) {
         first.run(&format!("SELECT hidden($${statement}$$)"));
-        assert_eq!((&second.value(STATE), &second.value(PID)), (&clean, &pid), "{statement}");
+        assert_eq!(second.value(STATE), clean, "{statement}");
+        assert_eq!(first.value(STATE) == clean, statement.contains("nextval"), "{statement}");
+        if !statement.contains("nextval") {
+            first.run("DISCARD ALL");
+            assert_eq!(first.value(STATE), clean);
+        }
     }
     assert_eq!(second.query("SELECT lastval()"), Err("55000".to_owned()));
     assert_eq!(
@@ -126,6 +133,29 @@ fn hidden_state_is_reset(cluster: &Cluster) {
     // The next reset fails, and the request is executed once, on a new session.
     first.run("SELECT hidden('DEALLOCATE ALL')");
     assert_eq!(second.value("SELECT nextval('ids')"), "2");
+}
+
+fn code_from_another_node_is_noticed_at_once(cluster: &Cluster, admin: &mut Client) {
+    let (mut client, mut other) = (cluster.client(), cluster.client());
+    for number in 0..4 {
+        let (name, is_shared) = (format!("app.v{number}"), number % 2 == 0);
+        admin.run("CREATE OR REPLACE VIEW entrance AS SELECT ''::text AS v");
+        if is_shared { &mut other } else { &mut client }.run("TABLE entrance");
+        admin.run(&format!(
+            "CREATE OR REPLACE VIEW entrance AS SELECT set_config('{name}', 'a', false) AS v"
+        ));
+        client.run("TABLE entrance");
+        let read = format!("SELECT coalesce(current_setting('{name}', true), '')");
+        assert_eq!([other.value(&read), client.value(&read)], ["", "a"]);
+    }
+}
+
+/// A client keeps its session while the catalog is loading.
+fn wait_until_shared(client: &mut Client, other: &mut Client) {
+    let deadline = Instant::now() + PATIENCE;
+    while client.value(PID) != other.value(PID) {
+        assert!(Instant::now() < deadline, "the client stays pinned");
+    }
 }
 
 fn pinned_clients_leave_the_pool(cluster: &Cluster) {
@@ -143,7 +173,7 @@ fn pinned_clients_leave_the_pool(cluster: &Cluster) {
         assert_eq!(other.value(STATE), clean, "{statement}");
         assert_ne!(client.value(STATE), clean, "{statement}");
         client.run("DISCARD ALL");
-        assert_eq!(client.value(PID), other.value(PID), "{statement}");
+        wait_until_shared(&mut client, &mut other);
     }
 }
 
@@ -165,7 +195,7 @@ fn released_state_unpins_and_settings_follow(cluster: &Cluster) {
             client.run(statement);
         }
         let state = client.value(STATE);
-        assert_eq!(client.value(PID), other.value(PID), "{statements:?}");
+        wait_until_shared(&mut client, &mut other);
         assert_eq!((&other.value(STATE), client.value(STATE)), (&clean, state));
         assert_eq!(
             client.value("SELECT coalesce(current_setting('app.tenant', true), '')"),

@@ -98,6 +98,8 @@ pub(crate) fn peer(generation: u64, group: GroupId) -> Shared {
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     };
     NodeSoftState { databases: vec![copy], ..NodeSoftState::new(NodeId(2), Incarnation(1)) }.into()
 }

@@ -79,6 +79,8 @@ pub(crate) fn copy(group: GroupId, kind: CopyKind, voters: &[NodeId]) -> CopySta
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     }
 }
 
@@ -316,6 +318,7 @@ fn a_deploy_of_an_app_with_a_database_waits_for_it_first() {
         locale: None,
         pool: None,
         replica_reads: false,
+        transaction_reads: false,
         consistency: None,
         limits: Default::default(),
     });

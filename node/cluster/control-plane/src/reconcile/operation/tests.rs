@@ -28,6 +28,8 @@ fn copy_that_has_taken_over(bytes: u64) -> CopyStatus {
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     }
 }
 

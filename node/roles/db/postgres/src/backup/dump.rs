@@ -1,6 +1,7 @@
 //! Backups, by PostgreSQL's own tools.
 
 mod defaults;
+mod properties;
 mod script;
 
 use std::fs::File;
@@ -30,6 +31,10 @@ const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
         END LOOP;
     END $$;
     CREATE SCHEMA IF NOT EXISTS public";
+/// Gives the planner statistics. An index on a function that needs a `search_path` must not fail the
+/// restore here.
+const ANALYZE: &str = "RESET search_path; SET client_min_messages = error;
+    DO $$ BEGIN ANALYZE; EXCEPTION WHEN OTHERS THEN NULL; END $$";
 /// What an app may have set for its sessions does not hold for a restore.
 const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
     -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
@@ -98,7 +103,7 @@ pub(crate) async fn restore_with(
     mut script: &File,
     epilogue: &str,
 ) -> Result<Vec<String>, Problem> {
-    let skipped = Arc::new(Mutex::new(script::write(home, &backup, script).await?));
+    let skipped = Arc::new(Mutex::new(script::write(home, database, &backup, script).await?));
     script.write_all(epilogue.as_bytes()).map_err(|error| Problem::because("a file", error))?;
     let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
     let collector = Arc::clone(&skipped);
@@ -133,7 +138,7 @@ async fn replace(
     script.rewind().map_err(|error| Problem::because("a file", error))?;
     let mut write = program_as(database, home.major()?, home, "psql", at)?;
     write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
-    write.args(["-c", EMPTY, "-f", "-"]).env("PGOPTIONS", UNHINDERED).stdin(script);
+    write.args(["-c", EMPTY, "-f", "-", "-c", ANALYZE]).env("PGOPTIONS", UNHINDERED).stdin(script);
     run_with(write, consume).await
 }
 
@@ -150,6 +155,7 @@ pub async fn found(
 ) -> Result<(), Problem> {
     let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
     admin.provide(database).await?;
+    crate::server::schema_version::install(&primary(home, leads), database).await;
     replace(home, &primary(home, leads), database, script, |_| false).await?;
     admin.withdraw(instead).await
 }

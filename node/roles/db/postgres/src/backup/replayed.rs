@@ -17,6 +17,7 @@ use crate::backup::dump::{program, restore_with};
 use crate::backup::moment::{Recovery, replay};
 use crate::failover::ledger::Ledger;
 use crate::server::account::account;
+use crate::server::extensions::MISSING_EXTENSIONS;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
 use crate::server::process::{command, run};
@@ -28,8 +29,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The column with the ICU locale was renamed in PostgreSQL 17.
 const LOCALE: &str = "SELECT (datcollate, datctype, to_jsonb(d) -> 'daticulocale', \
     to_jsonb(d) -> 'datlocale') FROM pg_database d WHERE datname = 'postgres'";
-const MISSING_EXTENSIONS: &str = "SELECT string_agg(extname, ', ') FROM pg_extension \
-    WHERE extname NOT IN (SELECT name FROM pg_available_extensions)";
 
 /// A running scratch server at a restore point.
 #[derive(Debug)]
@@ -111,9 +110,7 @@ impl Replayed {
         admin
             .ask(&format!("ALTER ROLE {role} LOGIN PASSWORD NULL; COMMENT ON ROLE {role} IS NULL"))
             .await?;
-        let inside = Admin::in_database(&home.run(), &database).await?;
-        // The app's `ALTER DATABASE ... SET` applies to this session too.
-        inside.ask("SET ROLE NONE; SET default_transaction_read_only = off").await?;
+        let inside = Admin::as_superuser_in(&home.run(), &database).await?;
         if let Some(missing) = inside.ask(MISSING_EXTENSIONS).await? {
             return Err(Problem::because("install the packages of these extensions", missing));
         }

@@ -114,6 +114,7 @@ fn can_lead(report: &Report, term: &Term, is_full: bool) -> bool {
     report.doing == Doing::Follows { term: term.number }
         && (is_full || !report.is_full)
         && !report.is_damaged
+        && report.defect.is_none()
 }
 
 /// Another copy takes the lead while all is well: the old primary ends first, so that nobody
@@ -218,7 +219,7 @@ async fn seal(
 }
 
 /// The copy to appoint: the one that has the most of what a majority says, and of equal ones
-/// the one that is wished for.
+/// the one that is wished for. One that is unfit leads only until another has its WAL.
 fn choose(
     sealed: &[(NodeId, Sealed)],
     floors: &[Place],
@@ -241,7 +242,8 @@ fn choose(
         return Some(Entry::Keep { number });
     }
     let able = |(_, it): &&(NodeId, Sealed)| ledger.shared(it.place) == (most, true);
-    let best = sealed.iter().filter(able).max_by_key(|(node, _)| Some(*node) == wish)?;
+    let best =
+        sealed.iter().filter(able).max_by_key(|(node, it)| (!it.is_unfit, Some(*node) == wish))?;
     Some(Entry::Appoint { number, node: best.0, from: most })
 }
 
@@ -336,7 +338,7 @@ mod tests {
     }
 
     fn sealed(node: NodeId, timeline: u32, position: u64) -> (NodeId, Sealed) {
-        (node, Sealed { place: place(timeline, position), leads: false })
+        (node, Sealed { place: place(timeline, position), leads: false, is_unfit: false })
     }
 
     /// A leads; B was appointed next if `unbegun`.
@@ -374,6 +376,16 @@ mod tests {
         primary.1.leads = true;
         let keep = Some(Entry::Keep { number: 2 });
         assert_eq!(choose(&[primary, sealed(B, 1, 40)], Some(B)), keep);
+    }
+
+    #[test]
+    fn an_unfit_replica_is_appointed_only_if_no_other_has_its_commits() {
+        let (ledger, term) = ledger(false);
+        let unfit = (B, Sealed { is_unfit: true, ..sealed(B, 1, 100).1 });
+        for (position, node) in [(100, C), (99, B)] {
+            let chosen = choose(&[sealed(C, 1, position), unfit], &[], 3, &ledger, &term, Some(B));
+            assert_eq!(chosen, Some(Entry::Appoint { number: 2, node, from: place(1, 100) }));
+        }
     }
 
     #[test]

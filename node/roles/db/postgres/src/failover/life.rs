@@ -4,6 +4,7 @@ mod damage;
 mod health;
 mod primary;
 mod replica;
+mod upkeep;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -324,18 +325,19 @@ impl Life {
             // Whoever reads there would keep it from replaying what it has.
             let _ = admin.end_clients().await;
         }
+        let is_unfit = self.report().defect.is_some() || home.is_damaged();
         if self.leads(ledger).await {
             let running = self.run(Mode::Primary).await?;
             let admin = timeout(REPLAY, running.admin(&home)).await;
             let admin = admin.map_err(|_| Problem::new("its server accepts no connections"))??;
             let position = admin.position().await?;
             let place = Place { timeline: home.timeline()?, position };
-            return Ok(Answer::Sealed(Sealed { place, leads: true }));
+            return Ok(Answer::Sealed(Sealed { place, leads: true, is_unfit }));
         }
         self.stand_by().await?;
         let place = self.place().await?;
         let place = place.ok_or_else(|| Problem::new("part of its WAL is missing"))?;
-        Ok(Answer::Sealed(Sealed { place, leads: false }))
+        Ok(Answer::Sealed(Sealed { place, leads: false, is_unfit }))
     }
 
     pub async fn step_down(&mut self, term: u64) -> Result<(), Problem> {
@@ -393,6 +395,7 @@ fn goes_on(home: &Home, doing: Doing, position: u64) -> Report {
 fn say(report: &watch::Sender<Report>, mut now: Report) {
     report.send_if_modified(|report| {
         (now.promise, now.is_stale) = (report.promise, report.is_stale);
+        now.defect.clone_from(&report.defect);
         let differs = *report != now;
         *report = now;
         differs

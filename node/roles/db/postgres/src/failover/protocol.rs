@@ -56,6 +56,25 @@ pub struct Report {
     /// Its disk has lost writes, so its position says nothing about acknowledged commits.
     #[serde(default)]
     pub is_stale: bool,
+    /// The result of the last check, which outlasts a restart of the server.
+    #[serde(default)]
+    pub defect: Option<Defect>,
+    /// The session that has recently made others queue for a table's lock.
+    #[serde(default)]
+    pub blocker: Option<String>,
+}
+
+/// Why a server that replicates correctly should not run queries.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum Defect {
+    #[error(
+        "a page is damaged (checksum failure); without an intact replica to rebuild from, run \
+         `ctl backup restore`"
+    )]
+    Damage,
+    #[error("its node lacks extensions that the database uses; install their packages: {0}")]
+    MissingExtensions(String),
 }
 
 impl Report {
@@ -74,6 +93,9 @@ pub struct Sealed {
     pub place: Place,
     /// It is the primary of the newest term, and could continue.
     pub leads: bool,
+    /// It has a [`Defect`].
+    #[serde(default)]
+    pub is_unfit: bool,
 }
 
 /// A request to a replica.

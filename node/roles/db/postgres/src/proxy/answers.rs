@@ -1,7 +1,7 @@
 //! Follows a server's responses on their way to a client.
 
 use crate::proxy::memory::Memory;
-use crate::proxy::memory::pooled::{ServerState, StatefulNames};
+use crate::proxy::memory::pooled::ServerState;
 use crate::server::wire::{
     CancelKey, HEADER, MAX_READ, Malformed, UNSURE, error_code, header, is_one_request,
 };
@@ -129,7 +129,7 @@ pub fn parse_any(bytes: &[u8]) {
         {
             pooled.defer_parse(part);
             let server = if is_one_request(part) { server } else { ServerState::default() };
-            pooled.attach(server, StatefulNames::default());
+            pooled.attach(server, bytes.len() & 2 == 2);
         }
         let Ok(length) = pooled.hear(part) else { break };
         pooled.edited(&part[..length]);

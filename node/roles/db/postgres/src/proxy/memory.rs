@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
+use crate::proxy::classifier::{REPORTED, Tie, Trace, traces};
 use crate::proxy::relay::End;
 use crate::proxy::told::Told;
-use crate::proxy::traces::{REPORTED, Tie, Trace, traces};
 use crate::server::sql::quoted;
 use crate::server::wire::{HEADER, Malformed, header, put, split};
 
@@ -77,7 +77,7 @@ pub struct Memory {
     statements: BTreeMap<Box<[u8]>, Bytes>,
     kept: usize,
     shapes: BTreeMap<Box<[u8]>, shapes::Shape>,
-    /// The custom settings that a pooled client has named in `set_config`.
+    /// The custom settings that the client has named.
     configured: BTreeSet<Box<[u8]>>,
     /// Those that leave something behind when they are executed.
     marked: BTreeMap<Box<[u8]>, Vec<Trace>>,
@@ -128,6 +128,8 @@ pub struct Memory {
     lacks_unnamed: bool,
     /// It has named `synchronous_commit`, so a read index may lack its commits.
     may_commit_async: bool,
+    code: pins::CodeUse,
+    routing: routed::Routing,
 }
 
 impl Default for Memory {
@@ -165,6 +167,8 @@ impl Default for Memory {
             is_routed: false,
             lacks_unnamed: false,
             may_commit_async: false,
+            code: pins::CodeUse::default(),
+            routing: routed::Routing::default(),
         }
     }
 }
@@ -201,6 +205,7 @@ impl Memory {
     fn is_state_known(&self) -> bool {
         let affects_results = |tie| {
             matches!(tie, &(Tie::Temporary | Tie::Setting | Tie::Configuration | Tie::Statement))
+                || *tie == Tie::Function
         };
         !self.has_local_settings && !self.ties.iter().any(affects_results)
     }
@@ -317,6 +322,8 @@ impl Memory {
             self.track_autocommit_request(kind, body);
         }
         self.may_commit_async |= self.is_routed && routed::mentions(body, b"synchronous_commit");
+        self.track_uses(kind, body);
+        self.routing.track(kind);
         let mut request = self.next.take().unwrap_or_default();
         match kind {
             b'Q' => {
@@ -458,6 +465,7 @@ impl Memory {
     /// `status` is that of the transaction after the whole request.
     fn leave(&mut self, trace: Trace, has_failed: bool, status: u8) {
         self.pooled.iter_mut().for_each(|pooled| pooled.settle(&trace, has_failed));
+        self.code.needs_inspection |= matches!(trace, Trace::Bind(_) | Trace::Configure(_));
         if trace == Trace::RollbackTo {
             self.ties.append(&mut self.released);
         }
@@ -465,7 +473,8 @@ impl Memory {
             // Some of it may have been done.
             Trace::Bind(tie) => drop(self.ties.insert(tie)),
             Trace::Configure(name)
-                if self.pooled.is_some() && self.configured.len() < MAX_SETTINGS =>
+                if (self.pooled.is_some() || self.is_routed)
+                    && self.configured.len() < MAX_SETTINGS =>
             {
                 self.configured.insert(name);
                 self.ties.insert(Tie::Configuration);
@@ -519,14 +528,18 @@ impl Memory {
     fn settings_query(&self, new: &Self) -> Vec<u8> {
         let again = self.settings.iter().flat_map(|(_, statement)| [&statement[..], b";\n"]);
         let mut query: Vec<u8> = again.flatten().copied().collect();
+        let mut calls = Vec::new();
         for name in REPORTED {
             let name = name.as_bytes();
             let value = self.reported.get(name);
             if let Some(value) = value.filter(|_| value != new.reported.get(name)) {
                 let [name, value] =
                     [name, value].map(|it| quoted(&String::from_utf8_lossy(it), '\''));
-                query.extend(format!("SELECT set_config({name}, {value}, false);\n").bytes());
+                calls.push(format!("set_config({name}, {value}, false)"));
             }
+        }
+        if !calls.is_empty() {
+            query.extend(format!("SELECT {};\n", calls.join(", ")).bytes());
         }
         query
     }

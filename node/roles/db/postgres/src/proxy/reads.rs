@@ -7,13 +7,9 @@
 //!
 //! The client has received nothing until then, so after any failure the primary runs the query.
 
-mod catalog;
 mod index;
-mod link;
 mod replica;
 
-pub use catalog::Catalog;
-pub(crate) use catalog::check_statement;
 pub use index::{IndexSession, ReadIndex};
 pub use replica::{ReplicaSession, Response, session_defaults};
 
@@ -32,6 +28,8 @@ pub enum Reason {
     Session,
     #[error("function or relation")]
     Name,
+    #[error("schema changed")]
+    Schema,
     #[error("query cache")]
     Cached,
     #[error("primary's share")]

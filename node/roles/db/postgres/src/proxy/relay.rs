@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 
 use crate::failover::life::LAST_CHANCE;
 use crate::proxy::answers::{Answers, Stop};
+use crate::proxy::classifier::Tie;
 use crate::proxy::memory::Memory;
 use crate::proxy::spared::{Shelf, Spared};
 use crate::proxy::told::Told;
-use crate::proxy::traces::Tie;
 use crate::server::when_woken::when_woken;
 
 /// How much is passed on at once.
@@ -41,7 +41,7 @@ pub enum End {
     Tied(Tie),
     /// The server is gone or is to be left, and another one can go on.
     Moves,
-    /// A pooled client is between two transactions, or the next request of another must be routed.
+    /// A pooled client is between two transactions, or the next request must be routed.
     Idle,
 }
 
@@ -146,8 +146,7 @@ impl Relay {
     }
 
     fn needs_routing(&self) -> bool {
-        let memory = self.memory();
-        memory.pooled.is_none() && memory.is_between() && self.spared.routes_reads()
+        self.memory().needs_routing() && self.spared.routes_reads()
     }
 
     async fn requests(

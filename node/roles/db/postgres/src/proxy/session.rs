@@ -6,12 +6,14 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::proxy::answers::Answers;
+use crate::proxy::catalog::CatalogCache;
+use crate::proxy::classifier::{Effects, Tie};
+use crate::proxy::link::Link;
 use crate::proxy::memory::Memory;
-use crate::proxy::memory::pooled::{StatefulNames, words};
+use crate::proxy::reads::Reason;
 use crate::proxy::relay::Relay;
-use crate::proxy::traces::Tie;
-use crate::server::probe::{stateful_functions_query, stateful_names_query};
-use crate::server::wire::{CancelKey, HEADER, Startup, error_code, header, put};
+use crate::server::cluster::Connection;
+use crate::server::wire::{CancelKey, HEADER, Startup, error_code, header};
 
 /// What a server says before a session begins is shorter, in bytes.
 const MAX_GREETING: usize = 1024 * 1024;
@@ -67,16 +69,6 @@ where
 {
     let mut new = Memory::default();
     Answers::default().take(greeting, &mut new).map_err(|_| strange())?;
-    let has_executed = former.memory().has_executed();
-    if has_executed {
-        // The new server has the former one's catalog.
-        let mut query = BytesMut::new();
-        put(&mut query, b'Q', &[stateful_functions_query().as_bytes(), b"\0"].concat());
-        let response = exchange(server, &query).await?;
-        if !response.iter().any(|message| message[0] == b'D' && message.ends_with(b"0")) {
-            return Ok(Some(Tie::Function));
-        }
-    }
     let parts = former.memory().to_say(&new);
     for (said, must) in parts {
         if exchange(server, &said).await?.iter().any(|message| message[0] == b'E') && must {
@@ -88,27 +80,25 @@ where
     Ok((!former.memory().has_columns(&descriptions)).then_some(Tie::Statement))
 }
 
-/// Queries an idle session for the names whose use ties a pooled client to its session.
+/// Whether the former session has run no code that may have changed its state. The new server,
+/// whose session is idle, has the former one's catalog.
 ///
 /// # Errors
-/// When the query fails. The session must then be closed.
-pub async fn stateful_names<S>(server: &mut S) -> io::Result<StatefulNames>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let mut query = BytesMut::new();
-    put(&mut query, b'Q', &[stateful_names_query().as_bytes(), b"\0"].concat());
-    let name = |row: BytesMut| {
-        // The column count and the value's length come first.
-        let name = row.get(HEADER + 6..).filter(|_| row[0] == b'D').ok_or_else(strange)?;
-        Ok(words(name).max_by_key(Vec::len).unwrap_or_default())
-    };
-    let rows = exchange(server, &query).await?;
-    rows.into_iter().map(name).collect::<io::Result<_>>().map(StatefulNames::new)
+/// When the catalog cannot be read.
+pub async fn may_move(
+    server: &mut Connection,
+    cache: &CatalogCache,
+    former: &Relay,
+) -> Result<bool, Reason> {
+    if !former.memory().has_executed() {
+        return Ok(true);
+    }
+    let catalog = cache.check(&mut Link::new(server), None).await?;
+    Ok(!former.memory().may_have(Effects::SESSION, &catalog))
 }
 
 /// Sends a request and returns the rows and errors of its response.
-pub(crate) async fn exchange<S>(server: &mut S, request: &[u8]) -> io::Result<Vec<BytesMut>>
+async fn exchange<S>(server: &mut S, request: &[u8]) -> io::Result<Vec<BytesMut>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

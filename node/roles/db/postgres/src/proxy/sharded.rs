@@ -4,7 +4,6 @@
 //! `SET LOCAL` to other shards, and its errors name the shards' tables. This layer, below the
 //! relay, inserts statements that compensate for that and removes their responses.
 
-mod catalog;
 mod errors;
 mod protocol;
 mod settings;
@@ -16,9 +15,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Buf;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-pub use catalog::CatalogCache;
+use super::catalog::{Catalog, CatalogCache};
 use protocol::Protocol;
 
 use crate::server::cluster::Connection;
@@ -33,7 +33,12 @@ pub fn wrap(
     greeting: &[u8],
     cache: Arc<CatalogCache>,
 ) -> Connection {
-    Box::new(Layer { server, protocol: Protocol::new(startup, greeting, cache), writer: None })
+    Box::new(Layer {
+        server,
+        protocol: Protocol::new(startup, greeting, cache),
+        writer: None,
+        check: None,
+    })
 }
 
 struct Layer {
@@ -41,6 +46,8 @@ struct Layer {
     protocol: Protocol,
     /// A write that waits for space in the buffer.
     writer: Option<Waker>,
+    /// The check of the catalog for which a request waits.
+    check: Option<BoxFuture<'static, Option<Arc<Catalog>>>>,
 }
 
 fn invalid(_: Malformed) -> io::Error {
@@ -65,9 +72,18 @@ impl AsyncWrite for Layer {
 
     /// Messages that must wait for a response are sent by the read that receives it.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { server, protocol, writer } = self.get_mut();
+        let Self { server, protocol, writer, check } = self.get_mut();
         loop {
             protocol.advance_requests().map_err(invalid)?;
+            if protocol.awaits_catalog {
+                let cache = Arc::clone(&protocol.cache);
+                let pending =
+                    check.get_or_insert_with(|| Box::pin(async move { cache.current().await }));
+                let catalog = ready!(pending.as_mut().poll(cx));
+                *check = None;
+                protocol.resume(catalog);
+                continue;
+            }
             if let Some(writer) = writer.take_if(|_| !protocol.is_full()) {
                 writer.wake();
             }
@@ -117,16 +133,15 @@ impl AsyncRead for Layer {
 /// For the fuzzer: reads the bytes as SQL, as an error, and as alternating requests and responses.
 pub(crate) fn parse_any(bytes: &[u8]) {
     statement::parse(bytes).for_each(drop);
-    errors::rewrite(bytes, &catalog::Catalog::default(), &[]);
-    let cache = Arc::<CatalogCache>::default();
-    if let (_, Some(load)) = cache.get() {
-        cache.store(load);
-    }
-    let mut protocol = Protocol::new(&Startup::default(), b"", cache);
+    errors::rewrite(bytes, &Catalog::default(), &[]);
+    let mut protocol = Protocol::new(&Startup::default(), b"", Arc::default());
     for (index, part) in bytes.split(|byte| *byte == 0xff).enumerate() {
         let pipe = if index & 1 == 0 { &mut protocol.requests } else { &mut protocol.responses };
         pipe.input.extend_from_slice(part);
         pipe.output.clear();
+        if protocol.awaits_catalog {
+            protocol.resume((index & 6 != 6).then(Arc::default));
+        }
         if protocol.advance_responses().and_then(|()| protocol.advance_requests()).is_err() {
             return;
         }

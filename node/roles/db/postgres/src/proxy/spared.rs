@@ -11,8 +11,9 @@ use futures_util::future::BoxFuture;
 use rung_proto::trace::TraceId;
 use tokio::sync::Notify;
 
+use crate::proxy::catalog::Catalog;
+use crate::proxy::classifier::{Effects, Uses, traces};
 use crate::proxy::memory::Memory;
-use crate::proxy::traces::traces;
 use crate::server::wire::{HEADER, header, split};
 
 /// The longest answer that is kept, in bytes.
@@ -21,6 +22,9 @@ const LONGEST: usize = 256 * 1024;
 /// Keeps the answer to a request. Whoever gets it may ask the server; others wait until it is
 /// used or dropped.
 pub type Keep = Box<dyn FnOnce(Bytes) + Send>;
+
+/// Whether no code in this catalog can have changed the state on which a result depends.
+pub type IsStateKnown<'a> = dyn Fn(&Catalog) -> bool + Sync + 'a;
 
 /// What there is for a request.
 pub enum Found {
@@ -36,7 +40,12 @@ pub trait Shelf: Send + Sync {
     fn time(&self, statement: &[u8]) -> Option<Duration>;
 
     /// The answer to a request, which is all that it depends on but the data.
-    fn find(&self, request: Vec<u8>, time: Duration) -> BoxFuture<'_, Found>;
+    fn find<'a>(
+        &'a self,
+        request: Vec<u8>,
+        time: Duration,
+        is_known: &'a IsStateKnown<'a>,
+    ) -> BoxFuture<'a, Found>;
 
     /// A statement that belongs to a trace was answered by the server.
     fn tell(&self, trace: TraceId, text: &str, since: Instant);
@@ -108,11 +117,14 @@ impl Spared {
                 // Of a prepared one, the request has the name alone.
                 all.extend_from_slice(statement);
                 memory.add_settings(&mut all);
-                Some((length, all, time))
+                Some((length, all, time, Uses::of(statement)))
             })
         };
-        let Some((length, all, time)) = asked else { return false };
-        match shelf.find(all, time).await {
+        let Some((length, all, time, uses)) = asked else { return false };
+        let changes = Effects::SETTING | Effects::SESSION;
+        let is_known =
+            |it: &Catalog| !it.effects(&uses).has_any(changes) && !memory().may_have(changes, it);
+        match shelf.find(all, time, &is_known).await {
             Found::Answer(answer) => {
                 said.advance(length);
                 // The client is owed it, like what a server has said.

@@ -19,6 +19,10 @@ const MODULE: &str = "pgextwlist";
 /// What the module executes beside an extension's own script, in a directory for each.
 const SCRIPTS: &str = "extensions";
 
+/// The database's extensions whose packages this machine lacks.
+pub const MISSING_EXTENSIONS: &str = "SELECT string_agg(extname, ', ') FROM pg_extension \
+    WHERE extname NOT IN (SELECT name FROM pg_available_extensions)";
+
 /// Those that bring PostGIS along.
 const SPATIAL: [&str; 3] = ["postgis", "postgis_raster", "postgis_sfcgal"];
 /// None of them reaches files, programs or other servers. `cube` is here since `earthdistance`

@@ -35,6 +35,8 @@ const JOINING: &str = "joining";
 const PROMISE: &str = "promise";
 /// The node's last reversion when the data directory was created.
 const REVERSION: &str = "reversion";
+/// Exists from a scrub that found a damaged page until a rebuild or a clean scrub.
+const DAMAGED: &str = "damaged";
 
 /// The directory of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -206,6 +208,7 @@ impl Home {
             }
             File::open(&self.0)?.sync_all()?;
             remove(&self.0.join(JOINING))?;
+            remove(&self.0.join(DAMAGED))?;
             File::open(&self.0)?.sync_all()?;
             remove_all(&self.unfinished())
         };
@@ -251,6 +254,18 @@ impl Home {
     pub(crate) fn free_disk(&self) -> u64 {
         let disk = rustix::fs::statvfs(self.path());
         disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Whether the last scrub of this data directory found a damaged page.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.0.join(DAMAGED).exists()
+    }
+
+    pub(crate) fn set_damaged(&self, is_damaged: bool) -> Result<(), Problem> {
+        match is_damaged {
+            true => self.write(DAMAGED, ""),
+            false => remove(&self.0.join(DAMAGED)).map_err(self.failed()),
+        }
     }
 
     /// Whether there is a whole database.

@@ -93,6 +93,8 @@ pub fn settings(home: &Path, conninfo: &str, me: NodeId, synchronous: &str, room
         ("synchronous_standby_names", quoted(synchronous)),
         // By itself it would show clients commits that no other copy has.
         ("restart_after_crash", "off".to_owned()),
+        // Ends the statement of a client that has left, also while it waits for a lock.
+        ("client_connection_check_interval", "1s".to_owned()),
         ("timezone", "'UTC'".to_owned()),
         ("log_timezone", "'UTC'".to_owned()),
         ("default_text_search_config", "'pg_catalog.english'".to_owned()),

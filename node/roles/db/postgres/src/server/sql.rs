@@ -48,6 +48,13 @@ impl Admin {
         Self::open(socket, database, " -c search_path=pg_catalog").await
     }
 
+    /// The same, without the role and the read-only mode that the app may have made its defaults.
+    pub(crate) async fn as_superuser_in(socket: &Path, database: &str) -> Result<Self, Problem> {
+        let admin = Self::in_database(socket, database).await?;
+        admin.ask("SET ROLE NONE; SET default_transaction_read_only = off").await?;
+        Ok(admin)
+    }
+
     async fn open(socket: &Path, database: &str, options: &str) -> Result<Self, Problem> {
         let mut config = tokio_postgres::Config::new();
         config.host_path(socket).port(5432).user(SUPERUSER).dbname(database);

@@ -6,7 +6,6 @@ use rung_proto::api::PostgresStatement;
 
 use crate::Problem;
 use crate::server::home::Home;
-use crate::server::probe::stateful_functions_query;
 use crate::server::sql::{Admin, quoted};
 
 /// Longer statements are truncated to this many characters.
@@ -38,7 +37,7 @@ pub async fn top_statements(
     let query = format!(
         "SELECT left(query, {MAX_TEXT}), calls, rows, total_exec_time, max_exec_time \
          FROM pg_stat_statements JOIN pg_roles ON oid = userid \
-         WHERE rolname = {} AND query !~ 'pg_last_wal_replay_lsn|rung_reads|rung_reset|rung_stateful' \
+         WHERE rolname = {} AND query !~ 'pg_last_wal_replay_lsn|rung_reads|rung_reset' \
          AND query !~ 'rung_settings|rung_catalog' \
          ORDER BY total_exec_time DESC LIMIT {limit}",
         quoted(database, '\'')
@@ -78,13 +77,4 @@ pub async fn current_settings(home: &Home) -> Result<BTreeMap<String, String>, P
 pub async fn data_bytes(home: &Home) -> Result<u64, Problem> {
     let query = "SELECT sum(pg_database_size(oid))::bigint FROM pg_database";
     Admin::connect(home).await?.value(query).await
-}
-
-/// Whether a database has functions that keep its sessions from moving to another server.
-///
-/// # Errors
-/// When the server does not respond.
-pub async fn has_stateful_functions(home: &Home, database: &str) -> Result<bool, Problem> {
-    let admin = Admin::in_database(&home.run(), database).await?;
-    Ok(admin.value::<u8>(&stateful_functions_query()).await? > 0)
 }

@@ -35,7 +35,11 @@ fn execute(lab: &Lab, database: &str, sql: &str) {
 /// Dumps a database whose roles are then dropped, and restores it into the app's.
 async fn restore_foreign(lab: &Lab, schema: &str) -> Result<Vec<String>, Problem> {
     execute(lab, "postgres", "CREATE ROLE admin; CREATE ROLE reader");
-    execute(lab, "postgres", "CREATE DATABASE hosted");
+    execute(
+        lab,
+        "postgres",
+        "CREATE DATABASE hosted TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
+    );
     execute(lab, "hosted", schema);
     let dump = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&dump, as_superuser(lab, "pg_dump", &["-Fc", "hosted"])).unwrap();
@@ -56,14 +60,19 @@ async fn a_foreign_dump_is_restored_with_all_its_data_or_not_at_all() {
         ALTER TABLE t OWNER TO admin; ALTER SCHEMA public OWNER TO admin;
         GRANT SELECT ON t TO reader; GRANT INSERT ON t TO PUBLIC;
         ALTER DEFAULT PRIVILEGES FOR ROLE admin GRANT SELECT ON TABLES TO reader;
+        ALTER DATABASE hosted SET work_mem = 77;
         SELECT lo_from_bytea(7, 'large')";
     let skipped = restore_foreign(&lab, hosted).await.unwrap().join("\n");
-    for expected in ["event trigger audit", "\"pg_buffercache\"", "role \"reader\""] {
+    for expected in ["--locale de", "event trigger audit", "\"pg_buffercache\"", "role \"reader\""]
+    {
         assert!(skipped.contains(expected), "{skipped}");
     }
     let content = "SELECT count(*)::int, length(lo_get(7)) FROM t \
         WHERE name OPERATOR(vendor.=) 'ADA' AND has_table_privilege('public', 't', 'INSERT')";
     assert_eq!(lab.ask(content).await, Ok(vec![(99, 5)]));
+    let readiness = "SELECT setting::int, (SELECT count(*)::int FROM pg_stats WHERE tablename = 't') \
+        FROM pg_settings WHERE name = 'work_mem'";
+    assert_eq!(lab.ask(readiness).await, Ok(vec![(77, 2)]));
 
     let needs_extension = "CREATE EXTENSION pg_buffercache; CREATE VIEW v AS TABLE pg_buffercache";
     // A policy is restored after large objects, which `pg_restore` would commit.

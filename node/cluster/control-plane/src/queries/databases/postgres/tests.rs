@@ -63,6 +63,8 @@ fn copy(machine: &Machine, kind: CopyKind) -> CopyStatus {
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     }
 }
 

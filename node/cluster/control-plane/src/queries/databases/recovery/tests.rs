@@ -60,6 +60,8 @@ fn copy(group: GroupId, kind: CopyKind, (index, sequence): (u64, u64)) -> CopySt
         archive: None,
         scrub: None,
         abstains: false,
+        is_unfit: false,
+        blocker: None,
     }
 }
 

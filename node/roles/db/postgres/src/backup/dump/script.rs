@@ -11,11 +11,13 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::properties;
 use crate::Problem;
 use crate::server::account::account;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
 use crate::server::process::{command, output, run};
+use crate::server::sql::Admin;
 
 /// Starts the lines by which the script announces its sections on standard error.
 const MARKER: &str = "rung-section ";
@@ -30,14 +32,16 @@ enum Section {
     /// Comments on extensions, which need their owner.
     Comments,
     Privileges,
+    Settings,
 }
 
-const SECTIONS: [Section; 5] = [
+const SECTIONS: [Section; 6] = [
     Section::Schemas,
     Section::Extensions,
     Section::Objects,
     Section::Comments,
     Section::Privileges,
+    Section::Settings,
 ];
 
 impl Section {
@@ -102,6 +106,7 @@ impl Skipped {
         match (section, line.split_once(": ERROR:  ")) {
             (Section::Extensions, Some((_, error))) => self.add(format!("an extension: {error}")),
             (Section::Privileges, Some((_, error))) => self.add(format!("privileges: {error}")),
+            (Section::Settings, Some((_, error))) => self.add(format!("a setting: {error}")),
             _ => {}
         }
         true
@@ -117,7 +122,12 @@ impl Skipped {
 }
 
 /// Writes the script for `backup` to the empty file `script`.
-pub async fn write(home: &Home, backup: &File, mut script: &File) -> Result<Skipped, Problem> {
+pub async fn write(
+    home: &Home,
+    database: &str,
+    backup: &File,
+    mut script: &File,
+) -> Result<Skipped, Problem> {
     let mut list = pg_restore(home, backup)?;
     list.arg("--list");
     let contents = output(list).await.map_err(|problem| explain(home, problem))?;
@@ -134,7 +144,7 @@ pub async fn write(home: &Home, backup: &File, mut script: &File) -> Result<Skip
             _ => None,
         });
         let ids: String = ids.collect();
-        if ids.is_empty() {
+        if ids.is_empty() && section != Section::Settings {
             continue;
         }
         let (stop, rollback) = if section.is_required() { ("on", "off") } else { ("off", "on") };
@@ -143,11 +153,40 @@ pub async fn write(home: &Home, backup: &File, mut script: &File) -> Result<Skip
             "\\set ON_ERROR_STOP {stop}\n\\set ON_ERROR_ROLLBACK {rollback}\n\\warn {MARKER}{section:?}"
         )
         .map_err(file_error)?;
-        append(home, backup, &ids, script).await?;
+        match section {
+            Section::Settings => {
+                append_properties(home, database, backup, script, &mut skipped).await?
+            }
+            _ => append(home, backup, &ids, script).await?,
+        }
     }
     writeln!(script, "\\set ON_ERROR_STOP on\n\\set ON_ERROR_ROLLBACK off\n\\warn {MARKER}none")
         .map_err(file_error)?;
     Ok(skipped)
+}
+
+/// Appends the default settings of the dump's database, and compares its sort order.
+async fn append_properties(
+    home: &Home,
+    database: &str,
+    backup: &File,
+    mut script: &File,
+    skipped: &mut Skipped,
+) -> Result<(), Problem> {
+    let mut command = pg_restore(home, backup)?;
+    command.args(["-f", "-", "--create", "--use-list", "/dev/null"]);
+    let lines = output(command).await?;
+    let own: String = Admin::connect(home).await?.value(properties::OWN_ORDER).await?;
+    skipped
+        .notes
+        .extend(properties::sort_order(&lines).and_then(|it| properties::order_note(it, &own)));
+    for (name, statement) in properties::settings(&lines, database) {
+        match statement {
+            Some(statement) => writeln!(script, "{statement}").map_err(file_error)?,
+            None => skipped.add(format!("the setting {name}: `ALTER DATABASE ... SET` adds it")),
+        }
+    }
+    Ok(())
 }
 
 /// Appends the SQL for the listed entries.

@@ -116,7 +116,8 @@ impl Coordinator {
         };
         let (report, is_gone) = look_at(&*group, term.node).await;
         self.config.primary.send_replace(report.clone().unwrap_or_default());
-        match report.as_ref().map(|report| (&report.doing, report.is_full || report.is_damaged)) {
+        let must_move = |it: &Report| it.is_full || it.is_damaged || it.defect.is_some();
+        match report.as_ref().map(|report| (&report.doing, must_move(report))) {
             Some((Doing::Promoted { term: number, fork }, _)) if *number == term.number => {
                 self.last_healthy = Instant::now();
                 let began = Entry::Began { number: term.number, fork: *fork };

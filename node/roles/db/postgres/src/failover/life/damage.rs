@@ -1,18 +1,20 @@
-//! Detects a server that has read a damaged page, and decides when it can be rebuilt.
+//! Detects a server that has a damaged page or lacks an extension, and decides when it can be
+//! rebuilt.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::watch;
 
 use crate::SUPERUSER;
+use crate::failover::protocol::{Defect, Report};
 use crate::server::account::account;
+use crate::server::extensions::MISSING_EXTENSIONS;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
-use crate::server::process::{command, run};
+use crate::server::process::{command, run_with};
 use crate::server::sql::Admin;
 
-pub const DAMAGED: &str = "a page is damaged (checksum failure); without an intact replica to \
-                           rebuild from, run `ctl backup restore`";
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The statistics survive a restart, and the removal of the damaged table.
@@ -22,22 +24,28 @@ const HAS_SPARE: &str = "SELECT 1 FROM pg_stat_replication \
     WHERE state = 'streaming' AND sync_state = 'quorum' HAVING count(*) > \
     coalesce(substring(current_setting('synchronous_standby_names') FROM '[0-9]+')::int, -1)";
 
-pub struct DamageWatch {
-    checked: Instant,
-    is_damaged: bool,
-}
-
-impl DamageWatch {
-    pub fn new() -> Self {
-        Self { checked: Instant::now(), is_damaged: false }
-    }
-
-    pub async fn is_damaged(&mut self, server: &Admin) -> bool {
-        if self.checked.elapsed() >= INTERVAL {
-            self.checked = Instant::now();
-            self.is_damaged = matches!(server.ask(HAS_FAILURE).await, Ok(Some(_)));
+/// Keeps the defect in a running server's report current.
+pub async fn watch_defects(
+    home: &Home,
+    database: &str,
+    server: &Admin,
+    report: &watch::Sender<Report>,
+) -> Infallible {
+    let (mut missing, mut checked) = (None, None);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let position = Some(report.borrow().position);
+        // An idle database creates no extension.
+        if (position != checked || missing.is_some())
+            && let Ok(inside) = Admin::in_database(&home.run(), database).await
+            && let Ok(names) = inside.ask(MISSING_EXTENSIONS).await
+        {
+            (missing, checked) = (names, position);
         }
-        self.is_damaged
+        let is_damaged = home.is_damaged() || matches!(server.ask(HAS_FAILURE).await, Ok(Some(_)));
+        let defect =
+            is_damaged.then_some(Defect::Damage).or(missing.clone().map(Defect::MissingExtensions));
+        report.send_if_modified(|it| std::mem::replace(&mut it.defect, defect) != it.defect);
     }
 }
 
@@ -46,7 +54,8 @@ pub async fn has_spare(primary: &Admin) -> bool {
     matches!(primary.ask(HAS_SPARE).await, Ok(Some(_)))
 }
 
-/// Has the server read all pages periodically. It counts checksum failures, as for any query.
+/// Has the server read all pages periodically. Its statistics omit a file's only damaged page, so
+/// the result is read from the log.
 pub async fn scrub(home: Home, period: Duration, bytes_per_second: u64) {
     let read_all = || async {
         let program = version_of(home.major()?, &installed())?.program("pg_basebackup");
@@ -54,7 +63,12 @@ pub async fn scrub(home: Home, period: Duration, bytes_per_second: u64) {
         backup.arg("-h").arg(home.run()).args(["-U", SUPERUSER, "--no-password", "-c", "fast"]);
         backup.args(["--target=blackhole", "-X", "none", "--no-manifest"]);
         backup.arg(format!("--max-rate={}k", (bytes_per_second >> 10).clamp(32, 1 << 20)));
-        run(backup).await
+        let marked = home.clone();
+        let mark = move |line: &str| {
+            line.contains("checksum verification failed") && marked.set_damaged(true).is_ok()
+        };
+        run_with(backup, mark).await?;
+        home.set_damaged(false)
     };
     loop {
         tokio::time::sleep(period).await;

@@ -5,15 +5,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::damage::{DAMAGED, DamageWatch, has_spare};
+use super::damage::{has_spare, watch_defects};
+use super::upkeep::{LockWatch, analyze_stale_tables};
 use super::{LOOK, Life, goes_on, say};
 use crate::Problem;
 use crate::failover::ledger::{Ledger, Term};
-use crate::failover::protocol::{Doing, Report};
+use crate::failover::protocol::{Defect, Doing, Report};
 use crate::failover::rejoin;
 use crate::server::extensions;
 use crate::server::home::Home;
 use crate::server::running::Mode;
+use crate::server::schema_version;
 use crate::server::settings::synchronous;
 use crate::server::sql::Admin;
 
@@ -76,7 +78,7 @@ impl Life {
         let started = running.started_with().clone();
         let leads = async {
             let (mut applied, mut commits) = (None, CommitWatch::default());
-            let mut damage = DamageWatch::new();
+            let mut locks = LockWatch::default();
             loop {
                 let wanted = voters.borrow_and_update().clone();
                 if applied.as_ref() != Some(&wanted) {
@@ -94,6 +96,7 @@ impl Life {
                 }
                 if applied.is_none() {
                     admin.provide(&config.database).await?;
+                    schema_version::install(&home.run(), &config.database).await;
                     admin.enable_statement_statistics().await;
                     if started.loads_citus() {
                         crate::server::citus_settings::start_maintenance(&home, &config.database)
@@ -102,11 +105,12 @@ impl Life {
                 }
                 applied = Some(wanted.clone());
                 let sample = async {
-                    let is_damaged = damage.is_damaged(&admin).await;
+                    let is_migrating = config.settings.borrow().is_migrating;
+                    let blocker = locks.poll(&admin, is_migrating).await;
                     let position = admin.position().await?;
-                    Ok((position, admin.unconfirmed(wanted.len() / 2).await?, is_damaged))
+                    Ok((position, admin.unconfirmed(wanted.len() / 2).await?, blocker))
                 };
-                let (position, unconfirmed, is_damaged) = unless_hung(sample).await?;
+                let (position, unconfirmed, blocker) = unless_hung(sample).await?;
                 extensions::follow_machine(&home, &admin).await;
                 let loaded = tuning.reload(&home, &admin, &started, Mode::Primary).await;
                 if tuning.is_restart_due(loaded.as_ref()) {
@@ -114,9 +118,9 @@ impl Life {
                 }
                 let mut now =
                     goes_on(&home, Doing::Leads { term: number, voters: wanted }, position);
-                now.settings = loaded;
-                if is_damaged {
-                    now.problem = Some(DAMAGED.to_owned());
+                (now.settings, now.blocker) = (loaded, blocker);
+                if report.borrow().defect == Some(Defect::Damage) {
+                    now.problem = Some(Defect::Damage.to_string());
                     now.is_damaged = health.may_repair_damage() && has_spare(&admin).await;
                 }
                 if now.is_damaged {
@@ -136,6 +140,8 @@ impl Life {
         };
         tokio::select! {
             ended = leads => return ended,
+            never = watch_defects(&home, &config.database, &admin, report) => match never {},
+            never = analyze_stale_tables(&home, &config.database) => match never {},
             problem = running.ended() => return Err(problem),
             () = until_unreachable(&home, report, *resigned) => {}
         }

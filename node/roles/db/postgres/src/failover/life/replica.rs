@@ -8,11 +8,11 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
-use super::damage::{DAMAGED, DamageWatch, has_spare};
+use super::damage::{has_spare, watch_defects};
 use super::{LOOK, Life, REPLAY, goes_on, say};
 use crate::Problem;
 use crate::failover::ledger::{Ledger, Place, Term};
-use crate::failover::protocol::{Doing, Report};
+use crate::failover::protocol::{Defect, Doing, Report};
 use crate::failover::rejoin;
 use crate::server::extensions;
 use crate::server::home::Home;
@@ -74,7 +74,9 @@ impl Life {
     async fn replay(&mut self, term: u64) -> Result<(), Problem> {
         let home = self.config.home.clone();
         self.run(Mode::Standby).await?;
-        let Self { running: Some(running), gate: Some(gate), report, health, tuning, .. } = self
+        let Self {
+            running: Some(running), gate: Some(gate), report, health, tuning, config, ..
+        } = self
         else {
             return Err(not_running());
         };
@@ -87,7 +89,6 @@ impl Life {
             admin.ask(crate::server::citus_settings::DROP_LOGICAL_SLOTS).await?;
         }
         let replays = async {
-            let mut damage = DamageWatch::new();
             loop {
                 let position = admin.replayed().await?;
                 let is_streaming = admin.is_streaming().await?;
@@ -112,15 +113,15 @@ impl Life {
                     return Ok(());
                 }
                 let mut following = goes_on(&home, Doing::Follows { term }, position);
-                if damage.is_damaged(&admin).await {
+                if report.borrow().defect == Some(Defect::Damage) {
                     if health.may_repair_damage()
                         && let Ok(primary) = Admin::through_gate(&home).await
                         && has_spare(&primary).await
                     {
                         health.request_rebuild();
-                        return Err(Problem::new(DAMAGED).into());
+                        return Err(Problem::new(Defect::Damage.to_string()).into());
                     }
-                    (following.is_damaged, following.problem) = (true, Some(DAMAGED.to_owned()));
+                    following.is_damaged = true;
                 }
                 say(report, Report { settings: loaded, ..following });
                 stall.unchanged_for += LOOK;
@@ -129,6 +130,7 @@ impl Life {
         };
         let ended = tokio::select! {
             ended = replays => ended,
+            never = watch_defects(&home, &config.database, &admin, report) => match never {},
             problem = running.ended() => return Err(problem),
         };
         match ended {
@@ -200,6 +202,8 @@ impl Life {
             self.health.rebuild_failed();
         }
         if repair == Repair::Rebuild && repaired.is_ok() {
+            self.report
+                .send_if_modified(|it| it.defect.take_if(|it| *it == Defect::Damage).is_some());
             home.mark_current(reversions.own)?;
             self.say_promise()?;
         }

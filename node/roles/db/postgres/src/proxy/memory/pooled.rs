@@ -2,13 +2,14 @@
 //!
 //! A *prelude* precedes the client's first request in the same write, so it costs no round trip.
 //! It resets the session, including state that statement texts do not reveal, and restores the
-//! client's settings. It has no Sync: if it fails, the server skips the client's request.
+//! client's settings. It has no Sync: if it fails, the server skips the client's request. It also
+//! reads the schema's version, which is all that it does on a session that the client used last.
 //!
 //! Prepared statements keep their names. The prelude closes those that the client does not have,
 //! and a missing one is parsed just before its first use. The client sees none of the responses.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use super::parameters::Parameters;
 use super::shapes::{Shape, changed_error, hash_columns};
 use super::{Memory, Request, put, split};
 use crate::proxy::answers::Answers;
-use crate::proxy::traces::{REPORTED, Tie, Trace, traces};
+use crate::proxy::classifier::{REPORTED, Trace, traces};
+use crate::server::schema_version::VERSION;
 use crate::server::sql::quoted;
 use crate::server::wire::{HEADER, error_code, header};
 
@@ -35,16 +37,13 @@ const RESET: [(&str, &str); 6] = [
 ];
 /// The rest of the reset, in one statement because each has a fixed cost. The parameters are the
 /// next client's name and a new seed for `random()`, which a client can set.
-const RESET_FUNCTIONS: &[u8] = b"SELECT pg_catalog.set_config('role', NULL, false) AS rung_reset, \
+const RESET_FUNCTIONS: &str = "pg_catalog.set_config('role', NULL, false) AS rung_reset, \
     pg_catalog.set_config('application_name', $1, false), pg_catalog.setseed($2), \
     pg_catalog.pg_advisory_unlock_all()";
 /// Fits a prelude without settings.
 const PRELUDE_BYTES: usize = 512;
 
 type Name = Box<[u8]>;
-
-/// Lowercase names of the functions and tables whose use may change a session's state.
-pub type StatefulNames = Arc<HashSet<Vec<u8>>>;
 
 /// The state of a server session in a pool.
 #[derive(Debug, Default)]
@@ -58,6 +57,8 @@ pub struct ServerState {
     settings: Option<Vec<Vec<u8>>>,
     /// The server has exactly `statements` and those of the prelude.
     is_prepared: bool,
+    /// The prelude reads the schema's version.
+    has_version: bool,
     /// Shared with the last client, until that uses another session.
     last_use: Arc<()>,
     /// The empty read buffer of the previous transaction.
@@ -101,7 +102,6 @@ enum Check {
 #[derive(Debug, Default)]
 pub struct Pooled {
     server: ServerState,
-    stateful: StatefulNames,
     application_name: Box<[u8]>,
     last_use: Arc<()>,
     /// When the first message was sent to `server`.
@@ -120,12 +120,10 @@ pub struct Pooled {
     must_report: bool,
     /// The newest request drops all named statements.
     drops_all: bool,
-    is_pinned: bool,
+    pub(super) is_pinned: bool,
     check: Check,
-    /// What the session holds may have changed; see [`super::pins`].
-    pub(super) needs_inspection: bool,
-    /// The client may have created a function or a trigger.
-    pub has_created: bool,
+    /// The prelude's next row starts with the schema's version.
+    awaits_version: bool,
     /// The next message waits until earlier requests have completed.
     pub(crate) is_stalled: bool,
     pub(crate) is_sending: bool,
@@ -150,7 +148,6 @@ impl Pooled {
                 self.server.is_prepared = false;
                 self.missing.retain(|name, _| has_failed || name.is_empty());
             }
-            Trace::Bind(_) | Trace::Configure(_) => self.needs_inspection = true,
             _ => {}
         }
     }
@@ -175,10 +172,6 @@ impl Pooled {
             && self.missing.contains_key(name)
             && !self.pending.iter().any(|it| *it.name == *name)
     }
-
-    fn is_stateful(&self, text: &[u8]) -> bool {
-        !self.stateful.is_empty() && words(text).any(|word| self.stateful.contains(&word))
-    }
 }
 
 impl Memory {
@@ -199,12 +192,13 @@ impl Memory {
     }
 
     /// Assigns a server session. Nothing is sent to it before the client's next message.
-    pub fn attach(&mut self, server: ServerState, stateful: StatefulNames) {
+    pub fn attach(&mut self, mut server: ServerState, has_version: bool) {
         let Some(pooled) = &mut self.pooled else { return };
         self.edits.clear();
+        server.is_prepared &=
+            std::mem::replace(&mut server.has_version, has_version) == has_version;
         **pooled = Pooled {
             server,
-            stateful,
             application_name: take(&mut pooled.application_name),
             last_use: Arc::clone(&pooled.last_use),
             last_parse: pooled.last_parse,
@@ -265,11 +259,7 @@ impl Memory {
     pub(crate) fn is_idle(&self) -> bool {
         let Some(pooled) = &self.pooled else { return false };
         let is_done = self.is_between() && !self.is_over && !pooled.is_sending;
-        is_done
-            && (!pooled.is_pinned
-                || pooled.has_created
-                || pooled.needs_inspection
-                || self.tie().is_none())
+        is_done && (!pooled.is_pinned || self.code.needs_inspection || self.tie().is_none())
     }
 
     pub(crate) fn is_in_prelude(&self) -> bool {
@@ -323,9 +313,16 @@ impl Memory {
     }
 
     fn write_prelude(&mut self, out: &mut BytesMut) {
+        let is_own = self.pooled.as_ref().is_some_and(|it| self.was_last_on(&it.server));
         let settings = self.settings_to_restore();
         let Some(pooled) = self.pooled.as_deref_mut() else { return };
         let server = &mut pooled.server;
+        pooled.awaits_version = true;
+        if is_own && server.is_prepared {
+            [RESET[0].0, "rung.version", "rung.commit"].iter().for_each(|it| execute(out, it, &[]));
+            pooled.prelude += 3;
+            return;
+        }
         let must_parse = !std::mem::replace(&mut server.is_prepared, true);
         out.reserve(PRELUDE_BYTES);
         let mut run = |name: &str, text: &[u8], parameters: &[&[u8]]| {
@@ -347,7 +344,12 @@ impl Memory {
             name => name,
         };
         let seed = (RandomState::new().hash_one(0_u8) as f64 / u64::MAX as f64).to_be_bytes();
-        run("rung.functions", RESET_FUNCTIONS, &[name, &seed[..]]);
+        let version = if server.has_version { VERSION } else { "''" };
+        let text = must_parse.then(|| format!("SELECT {version}, {RESET_FUNCTIONS}"));
+        run("rung.functions", text.unwrap_or_default().as_bytes(), &[name, &seed[..]]);
+        if must_parse {
+            run("rung.version", format!("SELECT {version} AS rung_reset").as_bytes(), &[]);
+        }
         settings.iter().for_each(|statement| run("", statement, &[]));
         run("rung.commit", b"COMMIT", &[]);
         // Names and literals are resolved when a statement is parsed.
@@ -393,9 +395,6 @@ impl Memory {
             b'P' => split(split(body).1).0,
             _ => &[],
         };
-        let bound = name.filter(|it| kind == b'B' && !it.is_empty() && !pooled.stateful.is_empty());
-        let is_stateful =
-            pooled.is_stateful(bound.and_then(|name| self.statement(name)).unwrap_or(text));
         let may_unpin = pooled.is_pinned
             && super::pins::may_release(
                 name.and_then(|it| self.statement(it)).filter(|_| kind == b'B').unwrap_or(text),
@@ -413,7 +412,7 @@ impl Memory {
             !self.next.iter().any(changes) && self.asked.iter().any(changes)
         });
         let mut out = BytesMut::new();
-        if pooled.began.is_none() && !self.was_last_on(&pooled.server) {
+        if pooled.began.is_none() {
             self.write_prelude(&mut out);
         }
         let Some(pooled) = self.pooled.as_deref_mut() else { return true };
@@ -434,15 +433,12 @@ impl Memory {
         if pooled.is_stalled {
             return false;
         }
-        pooled.needs_inspection |= may_unpin;
+        self.code.needs_inspection |= may_unpin;
         if let Check::Changed(name) = &mut pooled.check {
             let name = take(name);
             close(&mut out, &name);
             pooled.expect(&name, true, false);
             pooled.check = Check::Failing;
-        }
-        if is_stateful {
-            self.next.get_or_insert_default().traces.push(Trace::Bind(Tie::Function));
         }
         match name.filter(|name| pooled.lacks(name)) {
             Some(name) if kind == b'C' || kind == b'P' && name.is_empty() => {
@@ -526,6 +522,9 @@ impl Memory {
                 true
             }
             _ if pooled.prelude > 0 => {
+                if kind == b'D' && take(&mut pooled.awaits_version) {
+                    self.code.version = first_number(body);
+                }
                 pooled.prelude -= usize::from(matches!(kind, b'C' | b'3'));
                 true
             }
@@ -543,11 +542,6 @@ impl Memory {
                     }
                     step.is_inserted
                 })
-            }
-            b'C' => {
-                let tags: [&[u8]; 4] = [b"CREATE FU", b"CREATE PR", b"CREATE TR", b"DO"];
-                pooled.has_created |= tags.iter().any(|tag| body.starts_with(tag));
-                false
             }
             b'Z' => {
                 pooled.confirmed = 0;
@@ -575,6 +569,12 @@ pub fn words(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let is_separator =
         |byte: &u8| byte.is_ascii() && !byte.is_ascii_alphanumeric() && *byte != b'_';
     text.split(is_separator).filter(|word| !word.is_empty()).map(<[u8]>::to_ascii_lowercase)
+}
+
+/// The first value in the body of a DataRow.
+fn first_number(row: &[u8]) -> Option<i64> {
+    let (length, values) = row.get(2..)?.split_first_chunk()?;
+    str::from_utf8(values.get(..u32::from_be_bytes(*length) as usize)?).ok()?.parse().ok()
 }
 
 /// ParameterStatus messages for the values that differ.

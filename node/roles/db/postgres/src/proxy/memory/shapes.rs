@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hasher};
 use bytes::{Bytes, BytesMut};
 
 use super::{Memory, put, split};
-use crate::proxy::traces::Tie;
+use crate::proxy::classifier::Tie;
 use crate::server::wire::HEADER;
 
 /// Drivers recognize the routine, and prepare the statement again.

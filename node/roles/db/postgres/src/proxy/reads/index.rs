@@ -1,10 +1,8 @@
 //! What the primary shows to its clients at one time.
 
 use super::Reason;
-use super::link::Link;
+use crate::proxy::link::Link;
 use crate::server::cluster::Connection;
-use crate::server::probe::PROBE;
-use crate::server::wire::Startup;
 
 /// The snapshot is taken before the position is read.
 const INDEX: &str =
@@ -40,15 +38,7 @@ pub struct IndexSession {
 
 impl IndexSession {
     pub async fn open(server: Connection, database: &str) -> Result<Self, Reason> {
-        let settings = [
-            ("application_name", PROBE),
-            ("default_transaction_isolation", "read committed"),
-            ("search_path", "pg_catalog"),
-        ];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let startup =
-            Startup { user: database.to_owned(), database: database.to_owned(), settings };
-        let mut link = Link::open(server, &startup).await?;
+        let mut link = Link::own(server, database).await?;
         link.prepare("index", INDEX);
         Ok(Self { link, last: ReadIndex::default() })
     }

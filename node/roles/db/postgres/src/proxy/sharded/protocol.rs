@@ -13,13 +13,16 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 
-use super::catalog::{Catalog, CatalogCache, Load, Name};
 use super::settings::{Scope, Settings};
 use super::statement::{Kind, Statement};
+use crate::proxy::catalog::{Catalog, CatalogCache, Name};
 use crate::server::wire::{HEADER, Startup, put};
 
 /// The rest of a longer message is forwarded without being read.
 const MAX_READ: usize = 1024 * 1024;
+const NO_CATALOG: &str = "DO $$BEGIN RAISE cannot_connect_now USING \
+    MESSAGE = 'the node cannot read the catalog of the database', \
+    HINT = 'Retry, and check max_connections and `ctl doctor`.'; END$$";
 const MAX_PREPARED_BYTES: usize = 8 * 1024 * 1024;
 
 /// One direction of the connection.
@@ -83,9 +86,10 @@ pub(super) struct Protocol {
     settings: Settings,
     prepared: HashMap<Name, Arc<Statement>>,
     prepared_bytes: usize,
-    cache: Arc<CatalogCache>,
+    pub cache: Arc<CatalogCache>,
     catalog: Arc<Catalog>,
-    load: Option<Load>,
+    /// The next request waits for [`Protocol::resume`].
+    pub awaits_catalog: bool,
     has_run_ddl: bool,
     /// An inserted statement has made the current transaction commit in two phases.
     is_two_phase: bool,
@@ -109,6 +113,15 @@ impl Protocol {
 
     pub fn is_full(&self) -> bool {
         self.requests.input.len() >= HEADER + MAX_READ
+    }
+
+    /// Without a catalog, the waiting request fails.
+    pub fn resume(&mut self, catalog: Option<Arc<Catalog>>) {
+        self.awaits_catalog = false;
+        match catalog {
+            Some(catalog) => self.use_catalog(catalog),
+            None => self.insert_statement(NO_CATALOG),
+        }
     }
 
     fn use_catalog(&mut self, catalog: Arc<Catalog>) {

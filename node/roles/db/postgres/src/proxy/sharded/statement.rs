@@ -2,19 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::Name;
 use super::settings::{Scope, UNKNOWN};
-use crate::proxy::traces::{Words, is, unquoted};
+use crate::proxy::catalog::Name;
+use crate::proxy::classifier::{Effects, Uses, Words, is, is_any, unquoted};
 use crate::server::wire::split;
 
 const MAX_NAMES: usize = 256;
 /// Functions that read no table. Pooling restores settings with them.
 const LOCAL_FUNCTIONS: &str = "set_config current_setting convert_from decode";
 
-/// `catalog.sql` searches the app's functions for the same words.
 const CATALOG_COMMANDS: &str = "create alter drop grant revoke comment refresh";
-const CATALOG_FUNCTIONS: &str =
-    "lo_creat lo_create lo_from_bytea lo_put lo_truncate lo_truncate64 lo_unlink lowrite";
 
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(super) enum Kind {
@@ -25,9 +22,8 @@ pub(super) enum Kind {
     Query,
     /// The same, but a transaction block would change its behavior.
     Standalone,
+    /// A procedure or a `DO` block, which may commit.
     Call,
-    /// A `DO` block that may commit.
-    Commits,
     Begin,
     End,
     ResetAll,
@@ -40,20 +36,15 @@ pub(super) struct Statement {
     pub kind: Kind,
     /// The names of the settings that it may change, or `$N` for a name in a parameter.
     pub settings: BTreeSet<(Name, Scope)>,
-    /// The words that precede a parenthesis, and the tables whose defaults it may evaluate.
-    pub calls: BTreeSet<Name>,
+    pub uses: Uses,
+    /// It has parentheses other than those of [`LOCAL_FUNCTIONS`].
+    has_calls: bool,
     /// The settings must be sent again afterwards, even if it names none.
     pub unsettles: bool,
-    pub is_ddl: bool,
+    is_ddl: bool,
     /// Its command writes the coordinator's system catalogs.
     pub is_catalog_command: bool,
-    /// It contains code or calls that may write them. Large objects are stored there too.
-    pub writes_catalog: bool,
     pub may_copy: bool,
-}
-
-fn is_any(word: &[u8], list: &str) -> bool {
-    list.as_bytes().split(|byte| *byte == b' ').any(|it| it.eq_ignore_ascii_case(word))
 }
 
 /// The statements of a query, each with its offset.
@@ -63,7 +54,9 @@ pub(super) fn parse(text: &[u8]) -> impl Iterator<Item = (usize, Statement)> {
         while !words.is_at_end() {
             let at = words.begin();
             if let Some(first) = words.next() {
-                return Some((at, Statement::read(first, &mut words)));
+                let mut statement = Statement::read(first, &mut words);
+                statement.uses.add(&text[at..words.at]);
+                return Some((at, statement));
             }
         }
         None
@@ -74,12 +67,13 @@ impl Statement {
     /// Stands for a statement whose text is not known.
     pub fn unknown() -> Self {
         let settings = [(UNKNOWN.into(), Scope::Session)].into();
-        Self { kind: Kind::Query, settings, may_copy: true, ..Self::default() }
+        let uses = Uses { is_unknown: true, effects: Effects::CATALOG, ..Uses::default() };
+        Self { kind: Kind::Query, settings, uses, may_copy: true, ..Self::default() }
     }
 
     /// An estimate of its memory in bytes.
     pub fn size(&self) -> usize {
-        256 * (1 + self.calls.len() + self.settings.len())
+        256 * (1 + self.uses.settings.len() + self.settings.len()) + 16 * self.uses.keys.len()
     }
 
     fn read<'a>(first: &'a [u8], words: &mut Words<'a>) -> Self {
@@ -105,7 +99,7 @@ impl Statement {
             | b"close" | b"discard" | b"prepare" | b"checkpoint" | b"load" => Kind::Local,
             b"vacuum" | b"cluster" | b"reindex" => Kind::Standalone,
             b"declare" if !has("hold") => Kind::Standalone,
-            b"call" => Kind::Call,
+            b"call" | b"do" => Kind::Call,
             b"create" | b"alter" | b"drop" => {
                 it.is_ddl = !is(first, "drop") && !is_any(second, "temp temporary");
                 let is_global = is_any(second, "database tablespace system subscription");
@@ -118,30 +112,23 @@ impl Statement {
         it.is_catalog_command = is_any(first, CATALOG_COMMANDS)
             && !is_any(second, "temp temporary")
             || is(first, "select") && has("into");
-        it.writes_catalog = is(first, "execute");
         it.may_copy = is(first, "copy");
-        if is_any(first, "copy update") {
-            it.read_target(rest.clone());
-        }
         if is(first, "update") && rest.clone().take(4).any(|it| is(unquoted(it), "pg_settings")) {
             it.add_setting(UNKNOWN.as_bytes(), Scope::Session);
         }
-        it.scan(first, words, if is(first, "do") { 3 } else { 0 });
+        it.scan(first, words);
         if is(first, "prepare") {
             it.settings = it.settings.into_iter().map(|it| (it.0, Scope::Connection)).collect();
-        } else if it.calls.contains(&b"create_distributed_table_concurrently"[..]) {
+        } else if is(first, "select") && has("create_distributed_table_concurrently") {
             it.kind = Kind::Standalone;
-        } else if is(first, "select")
-            && it.calls.iter().all(|name| is_any(name, LOCAL_FUNCTIONS))
-            && !has("from table into")
-        {
+        } else if is(first, "select") && !it.has_calls && !has("from table into") {
             it.kind = Kind::Local;
         }
         it
     }
 
-    /// Reads the rest of a statement. In a `DO` block, `levels` of nested strings count as code.
-    fn scan<'a>(&mut self, mut previous: &'a [u8], words: &mut Words<'a>, levels: u8) {
+    /// Reads the rest of a statement.
+    fn scan<'a>(&mut self, mut previous: &'a [u8], words: &mut Words<'a>) {
         let (mut depth, mut is_in_body) = (usize::from(previous == b"("), false);
         loop {
             let Some(word) = words.next() else {
@@ -162,21 +149,6 @@ impl Statement {
                 _ if self.is_ddl && is(word, "atomic") && is(previous, "begin") => {
                     is_in_body = !words.follows("end");
                 }
-                _ if is(word, "into") || is(word, "update") => self.read_target(words.clone()),
-                // The command is prepared or computed, so it can be anything.
-                _ if is(word, "execute") => self.writes_catalog = true,
-                _ if levels == 0 => {}
-                [quote @ (b'$' | b'\''), code @ .., _] => {
-                    let tag = memchr::memchr(b'$', code).filter(|_| *quote == b'$');
-                    let mut code = Words::new(&code[tag.map_or(0, |at| at + 1)..]);
-                    while !code.is_at_end() {
-                        code.begin();
-                        self.scan(b"", &mut code, levels - 1);
-                    }
-                }
-                _ if is_any(word, CATALOG_COMMANDS) => self.writes_catalog = true,
-                _ if is_any(word, "set reset") => self.read_set(words.clone()),
-                _ if is_any(word, "commit rollback call") => self.kind = Kind::Commits,
                 _ => {}
             }
             previous = word;
@@ -184,29 +156,12 @@ impl Statement {
     }
 
     fn read_set(&mut self, mut words: Words<'_>) {
-        let is_keyword = words.clone().nth(1).is_none_or(|it| it != b".");
-        let is_local = is_keyword && !words.follows("session") && words.follows("local");
-        let mut name = unquoted(words.next().unwrap_or_default()).to_vec();
-        while name.len() <= 200 && words.follows(".") {
-            name.push(b'.');
-            name.extend(unquoted(words.next().unwrap_or_default()));
-        }
+        let (name, is_local) = words.setting();
         self.add_setting(&name, if is_local { Scope::Transaction } else { Scope::Session });
     }
 
-    fn read_target(&mut self, mut words: Words<'_>) {
-        words.follows("only");
-        let mut table = words.next();
-        for _ in 0..2 {
-            if words.follows(".") {
-                table = words.next();
-            }
-        }
-        self.add_call(unquoted(table.unwrap_or_default()));
-    }
-
     fn read_call(&mut self, function: &[u8], arguments: Words<'_>) {
-        self.writes_catalog |= is_any(function, CATALOG_FUNCTIONS);
+        self.has_calls |= !is_any(function, LOCAL_FUNCTIONS);
         if is(function, "set_config") {
             let name = match Vec::from_iter(arguments.take(6))[..] {
                 [[b'\'', name @ .., b'\''], b",", ..]
@@ -217,14 +172,6 @@ impl Statement {
                 _ => UNKNOWN.into(),
             };
             self.add_setting(&name, Scope::Session);
-        } else {
-            self.add_call(function);
-        }
-    }
-
-    fn add_call(&mut self, name: &[u8]) {
-        if self.calls.len() < MAX_NAMES {
-            self.calls.insert(truncated(name).to_ascii_lowercase());
         }
     }
 

@@ -49,6 +49,8 @@ pub struct ServerSettings {
     pub may_restart: bool,
     /// The memory and CPU of the server.
     pub limits: ResourceLimits,
+    /// Whether the app's release command is running.
+    pub is_migrating: bool,
 }
 
 /// The values that a server reads only at startup.
@@ -145,7 +147,12 @@ impl Tuning {
             return None;
         }
         let error = self.rejection(&wanted).cloned();
-        let restart = if started.effective == wanted.restart {
+        let buffers = |it: ResourceLimits| limited_buffers(it.memory_bytes.unwrap_or(u64::MAX));
+        let is_oversized = !wanted.restart.contains_key("shared_buffers")
+            && buffers(started.limits.unwrap_or_default()) > buffers(wanted.limits);
+        let restart = if is_oversized {
+            Restart::Ready
+        } else if started.effective == wanted.restart {
             Restart::NotNeeded
         } else if StartupSettings::new(home, wanted.restart, mode).await.effective
             == started.effective

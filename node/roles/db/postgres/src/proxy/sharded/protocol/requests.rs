@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::BufMut;
 
 use super::{MAX_READ, Pending, Protocol};
+use crate::proxy::classifier::Effects;
 use crate::proxy::sharded::CHUNK_BYTES;
-use crate::proxy::sharded::catalog::LOAD;
-use crate::proxy::sharded::settings::Scope;
+use crate::proxy::sharded::settings::{Scope, UNKNOWN};
 use crate::proxy::sharded::statement::{Kind, Statement, parameter, parse, truncated};
 use crate::server::wire::{HEADER, Malformed, header, put, split};
 
@@ -69,7 +69,7 @@ impl Protocol {
         let is_awaited =
             |it: &Pending| b"SQF".contains(&it.kind) || it.kind == b'E' && self.request.may_copy;
         !self.request.is_copying
-            && (self.load.is_some() || self.pending.back().is_some_and(is_awaited))
+            && (self.awaits_catalog || self.pending.back().is_some_and(is_awaited))
     }
 
     /// Returns true if the request must wait for the catalog.
@@ -78,15 +78,11 @@ impl Protocol {
         if has_started || self.is_in_block || self.request.skipping.is_some() {
             return false;
         }
-        let (catalog, load) = self.cache.get();
-        self.load = load;
-        if self.load.is_some() {
-            LOAD.iter().for_each(|text| self.insert_statement(text));
-            put(&mut self.inserted, b'H', b"");
-        } else {
-            self.use_catalog(catalog);
+        match self.cache.recent() {
+            Some(catalog) => self.use_catalog(catalog),
+            None => self.awaits_catalog = true,
         }
-        self.load.is_some()
+        self.awaits_catalog
     }
 
     fn send(&mut self, kind: u8, body: &[u8], is_batch: bool) {
@@ -144,12 +140,11 @@ impl Protocol {
     }
 
     fn prepare_for(&mut self, statement: &Statement, is_batch: bool) {
-        let is_atomic = |name: &Vec<u8>| self.catalog.atomic_procedures.contains(name);
         let allows_block = match statement.kind {
             Kind::Query => true,
-            Kind::Call if statement.calls.iter().any(is_atomic) => true,
+            Kind::Call if !self.catalog.effects(&statement.uses).has_any(Effects::COMMIT) => true,
             // A commit then fails. Without the block, policies on shards would see no settings.
-            Kind::Call | Kind::Commits => self.catalog.has_policies && self.settings.has_custom(),
+            Kind::Call => self.catalog.has_policies && self.settings.has_custom(),
             _ => false,
         };
         let needs_block = is_batch
@@ -165,8 +160,7 @@ impl Protocol {
     }
 
     fn writes_catalog(&self, statement: &Statement) -> bool {
-        statement.writes_catalog
-            || statement.calls.iter().any(|name| self.catalog.catalog_writers.contains(name))
+        self.catalog.effects(&statement.uses).has_any(Effects::CATALOG)
     }
 
     /// Returns whether the caller must insert [`TWO_PHASE`].
@@ -176,8 +170,7 @@ impl Protocol {
 
     /// The statements that must precede this one in its transaction.
     fn preamble(&mut self, statement: &Statement) -> Vec<String> {
-        let uses_shards =
-            matches!(statement.kind, Kind::Query | Kind::Standalone | Kind::Call | Kind::Commits);
+        let uses_shards = matches!(statement.kind, Kind::Query | Kind::Standalone | Kind::Call);
         let mut texts = Vec::from_iter(uses_shards.then(|| self.settings.propagation()).flatten());
         let writes_catalog = statement.is_catalog_command || self.writes_catalog(statement);
         if uses_shards && writes_catalog && self.force_two_phase() {
@@ -191,12 +184,17 @@ impl Protocol {
         for (name, scope) in &statement.settings {
             self.settings.add(parameter(bind, name).unwrap_or(name), *scope);
         }
-        for name in statement.calls.iter().filter_map(|it| self.catalog.setters.get(it)).flatten() {
-            self.settings.add(name, Scope::Session);
+        let effects = self.catalog.effects(&statement.uses);
+        if effects.has_any(Effects::SETTING) {
+            let names = self.catalog.settings.iter().chain(&statement.uses.settings);
+            names.for_each(|name| self.settings.add(name, Scope::Session));
+        }
+        if effects.has_any(Effects::UNNAMED) {
+            self.settings.add(UNKNOWN.as_bytes(), Scope::Session);
         }
         self.settings.are_sent &= !statement.unsettles;
         self.is_two_phase &= !statement.unsettles;
-        self.has_run_ddl |= statement.is_ddl;
+        self.has_run_ddl |= statement.uses.effects.has_any(Effects::CATALOG);
         match &statement.kind {
             Kind::Begin => self.is_in_block = true,
             Kind::End => self.is_in_block = false,

@@ -12,7 +12,7 @@ impl Protocol {
     pub fn advance_responses(&mut self) -> Result<(), Malformed> {
         while self.responses.forward() {
             let Some((kind, length)) = header(&self.responses.input)? else { break };
-            if length > MAX_READ || b"Dd".contains(&kind) && self.load.is_none() {
+            if length > MAX_READ || b"Dd".contains(&kind) {
                 if kind == b'E' {
                     self.fail();
                 }
@@ -65,7 +65,6 @@ impl Protocol {
                 (b"client_encoding", value) => self.encoding = split(value).0.into(),
                 _ => {}
             },
-            b'D' if is_inserted => self.load.iter_mut().for_each(|load| load.add_row(body)),
             b'G' => self.request.is_copying = true,
             _ => {}
         }
@@ -85,10 +84,6 @@ impl Protocol {
         match tag {
             b"BEGIN\0" | b"START TRANSACTION\0" => self.request.owns_block = is_inserted,
             b"ROLLBACK\0" => self.settings.change_scope(Scope::Resetting, Scope::Session),
-            b"COMMIT\0" if let Some(load) = self.load.take() => {
-                self.request.owns_block = false;
-                self.use_catalog(self.cache.store(load));
-            }
             _ => {}
         }
         if sent != b'Q' {
@@ -107,7 +102,7 @@ impl Protocol {
         self.settings.change_scope(Scope::Resetting, Scope::Session);
         self.request.completion.clear();
         self.is_two_phase = false;
-        (self.load, self.request.is_copying) = (None, false);
+        self.request.is_copying = false;
         let Some(failed) = self.pending.front().filter(|it| !b"SQF".contains(&it.kind)) else {
             return;
         };

@@ -1,7 +1,9 @@
 //! What a statement leaves behind in its session, as far as its text tells.
 //!
 //! A session can go on with another server if that server can be given the same. What
-//! functions do inside is not seen here; [`crate::server::probe`] looks for those in the catalog.
+//! functions do inside is not seen here; the [catalog](crate::proxy::catalog) knows that.
+
+use super::words::{Words, is, unquoted};
 
 /// What keeps a session on its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -11,7 +13,7 @@ pub enum Tie {
     Listens,
     Cursor,
     Setting,
-    /// A pooled client has called `set_config` with known names, whose values were not read yet.
+    /// The client has called `set_config` with known names, whose values were not read yet.
     Configuration,
     Statement,
     Transaction,
@@ -78,10 +80,6 @@ pub fn traces(text: &[u8]) -> Vec<Trace> {
         statement(&mut words, &mut found);
     }
     found
-}
-
-pub(crate) fn is(word: &[u8], expected: &str) -> bool {
-    word.eq_ignore_ascii_case(expected.as_bytes())
 }
 
 fn is_temporary(word: &[u8]) -> bool {
@@ -176,11 +174,6 @@ fn statement(words: &mut Words<'_>, found: &mut Vec<Trace>) {
     calls(words, found);
 }
 
-pub(crate) fn unquoted(word: &[u8]) -> &[u8] {
-    let inner = word.strip_prefix(b"\"").and_then(|word| word.strip_suffix(b"\""));
-    inner.filter(|inner| !inner.is_empty()).unwrap_or(word)
-}
-
 /// What the rest of a statement calls.
 fn calls(words: &mut Words<'_>, found: &mut Vec<Trace>) {
     while let Some(word) = words.next() {
@@ -198,7 +191,7 @@ fn calls(words: &mut Words<'_>, found: &mut Vec<Trace>) {
     }
 }
 
-fn lock(word: &[u8]) -> Option<Trace> {
+pub(super) fn lock(word: &[u8]) -> Option<Trace> {
     let locks = ["pg_advisory_lock", "pg_advisory_lock_shared"];
     let tries = ["pg_try_advisory_lock", "pg_try_advisory_lock_shared"];
     if is(word, "pg_advisory_unlock_all") {
@@ -208,7 +201,7 @@ fn lock(word: &[u8]) -> Option<Trace> {
 }
 
 /// Reads the arguments of `set_config`. A setting that the server reports leaves no trace.
-fn set_config(mut words: Words<'_>) -> Option<Trace> {
+pub(super) fn set_config(mut words: Words<'_>) -> Option<Trace> {
     if !words.follows("(") {
         // It is a name of something else.
         return None;
@@ -239,7 +232,7 @@ fn set_config(mut words: Words<'_>) -> Option<Trace> {
 }
 
 /// Whether the name of a setting needs no quoting.
-pub(crate) fn is_plain_setting(name: &[u8]) -> bool {
+pub fn is_plain_setting(name: &[u8]) -> bool {
     (1..=200).contains(&name.len())
         && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(byte))
 }
@@ -293,133 +286,6 @@ fn deallocate(words: &mut Words<'_>) -> Option<Trace> {
     let quoted = name.strip_prefix(b"\"").and_then(|name| name.strip_suffix(b"\""));
     let name = quoted.map_or_else(|| name.to_ascii_lowercase(), <[u8]>::to_vec);
     Some(Trace::Forget(name.into()))
-}
-
-/// The words of a text: names, numbers, what is between quotes, and single signs. Comments
-/// and space are between them. They end with their statement.
-#[derive(Clone)]
-pub(crate) struct Words<'a> {
-    text: &'a [u8],
-    at: usize,
-    /// The semicolon of the statement has been read.
-    has_ended: bool,
-}
-
-impl<'a> Words<'a> {
-    pub fn new(text: &'a [u8]) -> Self {
-        Self { text, at: 0, has_ended: false }
-    }
-
-    /// Goes on with the next statement, and says where it begins.
-    pub fn begin(&mut self) -> usize {
-        self.has_ended = false;
-        self.skip_space();
-        self.at
-    }
-
-    fn rest(&self) -> &'a [u8] {
-        // A text may end with a backslash, which takes what follows along.
-        self.text.get(self.at..).unwrap_or_default()
-    }
-
-    pub fn is_at_end(&self) -> bool {
-        self.at >= self.text.len()
-    }
-
-    /// Goes on until something begins with `end`, and behind that.
-    fn skip_to(&mut self, from: usize, end: &[u8]) {
-        let rest = self.rest().get(from..).unwrap_or_default();
-        let found = rest.windows(end.len()).position(|part| part == end);
-        self.at = found.map_or(self.text.len(), |found| self.at + from + found + end.len());
-    }
-
-    /// Block comments nest.
-    fn skip_comment(&mut self) {
-        let mut depth = 0_usize;
-        loop {
-            match self.rest() {
-                [] => return,
-                [b'/', b'*', ..] => (depth, self.at) = (depth + 1, self.at + 2),
-                [b'*', b'/', ..] => (depth, self.at) = (depth - 1, self.at + 2),
-                _ => self.at += 1,
-            }
-            if depth == 0 {
-                return;
-            }
-        }
-    }
-
-    fn skip_space(&mut self) {
-        loop {
-            let rest = self.rest();
-            match rest {
-                [b'-', b'-', ..] => {
-                    self.at +=
-                        rest.iter().position(|it| b"\r\n".contains(it)).unwrap_or(rest.len());
-                }
-                [b'/', b'*', ..] => self.skip_comment(),
-                [byte, ..] if byte.is_ascii_whitespace() => self.at += 1,
-                _ => return,
-            }
-        }
-    }
-
-    /// Whether this word is next, which is read then.
-    pub fn follows(&mut self, expected: &str) -> bool {
-        let mut next = self.clone();
-        let follows = next.next().is_some_and(|word| is(word, expected));
-        if follows {
-            *self = next;
-        }
-        follows
-    }
-}
-
-impl<'a> Iterator for Words<'a> {
-    type Item = &'a [u8];
-
-    fn next(&mut self) -> Option<&'a [u8]> {
-        if self.has_ended {
-            return None;
-        }
-        self.skip_space();
-        let (begin, rest) = (self.at, self.rest());
-        let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_' || *byte >= 128;
-        match rest {
-            [] => return None,
-            [b';', ..] => {
-                (self.at, self.has_ended) = (self.at + 1, true);
-                return None;
-            }
-            [b'e' | b'E', b'\'', ..] => {
-                self.at += 2;
-                while let [byte, ..] = self.rest() {
-                    self.at += if *byte == b'\\' { 2 } else { 1 };
-                    if *byte == b'\'' {
-                        if self.rest().first() != Some(&b'\'') {
-                            break;
-                        }
-                        self.at += 1;
-                    }
-                }
-                self.at = self.at.min(self.text.len());
-            }
-            [quote @ (b'\'' | b'"'), ..] => self.skip_to(1, &[*quote]),
-            [b'$', ..] => {
-                let tag = rest[1..].iter().position(|byte| !is_name(byte)).map_or(0, |it| it + 1);
-                match rest.get(tag) {
-                    Some(b'$') if tag > 0 => self.skip_to(tag + 1, &rest[..=tag]),
-                    _ => self.at += 1,
-                }
-            }
-            [byte, ..] if is_name(byte) => {
-                let end = rest.iter().position(|byte| !is_name(byte) && *byte != b'$');
-                self.at += end.unwrap_or(rest.len());
-            }
-            _ => self.at += 1,
-        }
-        Some(&self.text[begin..self.at])
-    }
 }
 
 #[cfg(test)]
