@@ -246,6 +246,32 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
 
 #[test]
 #[ignore = "citus"]
+fn settings_do_not_reach_the_superuser_connections_of_citus() {
+    let cluster = Cluster::builder().nodes(1).start();
+    ctl(&cluster, "db create shop --engine postgres").expect(0);
+    let url = cluster.url("n1", "shop");
+    query(&url, "CREATE TABLE t (id int)");
+    ctl(&cluster, "shard key shop t id").expect(0);
+    ctl(&cluster, "shard split shop").expect(0);
+    // Citus forwards the whole query that contains a SET LOCAL.
+    let probe = "SET LOCAL a.b = 1; DO $$BEGIN IF session_user = 'rung_node' THEN \
+                 RAISE 'ran as %', session_user; END IF; END$$";
+    for (number, is_first) in [true, false].into_iter().enumerate() {
+        let local =
+            format!("SET citus.enable_ddl_propagation = off; CREATE TYPE e{number} AS ENUM ()");
+        query(&url, &local);
+        let ddl = format!("ALTER TABLE t ADD c{number} e{number}");
+        let [first, second] = if is_first { [probe, &ddl] } else { [&ddl, probe] };
+        let commands =
+            ["SET citus.propagate_set_commands = local", "BEGIN", first, second, "COMMIT"];
+        let arguments = commands.into_iter().flat_map(|command| ["-c", command]);
+        let result = run(Command::new("psql").args(arguments).arg(&url), SOON);
+        assert!(result.says("ALTER TABLE") && !result.says("ran as rung_node"), "{result}");
+    }
+}
+
+#[test]
+#[ignore = "citus"]
 fn a_django_app_with_a_schema_per_tenant_migrates_and_serves_on_three_shards() {
     let (cluster, url) = start();
     let site = cluster.dir().join("site");

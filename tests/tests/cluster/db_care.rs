@@ -75,7 +75,7 @@ fn a_scrub_repairs_one_page_and_a_node_without_an_extension_does_not_lead() {
     cluster.ctl(&["doctor"]).saying("checksum");
     cluster.wait_serving(APP, 2);
 
-    let copy = "cp -aL --parents /usr/lib/postgresql /usr/share/postgresql $0 && \
+    let copy = "cd / && cp -aL --parents usr/lib/postgresql usr/share/postgresql $0 && \
                 rm $0/usr/share/postgresql/*/extension/pg_trgm.control";
     run(Command::new("sh").args(["-c", copy]).arg(cluster.dir()), SOON).expect(0);
     let roots = cluster.dir().join("usr/lib/postgresql");

@@ -40,6 +40,7 @@ fn shard(
             ReplicaState::Current if copy.kind != CopyKind::Primary => "serving",
             ReplicaState::Current | ReplicaState::Copying | ReplicaState::Leaving => "catching-up",
             ReplicaState::Suspect if copy.state == CopyState::Broken => "broken",
+            ReplicaState::Suspect if copy.state == CopyState::Serving => "unfit",
             ReplicaState::Suspect => "stopped",
         };
         replicas.push(DatabaseReplica {

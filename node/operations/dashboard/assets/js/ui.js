@@ -8,7 +8,7 @@ import { RANGES, linkHere, period } from "./route.js";
 const TONES = {
   good: ["alive", "healthy", "serving", "done"],
   warn: ["suspect", "starting", "catching-up", "rolled-back", "draining"],
-  bad: ["down", "failed", "broken"],
+  bad: ["down", "failed", "broken", "unfit"],
   info: ["running"],
 };
 

@@ -9,6 +9,7 @@ mod advice;
 mod barrier;
 mod conversion;
 mod endpoint;
+mod guard;
 mod inventory;
 mod migration;
 mod moves;

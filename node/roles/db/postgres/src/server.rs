@@ -23,3 +23,4 @@ pub mod statistics;
 pub mod timelines;
 pub mod when_woken;
 pub mod wire;
+pub mod words;

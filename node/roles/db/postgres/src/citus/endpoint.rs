@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{FIRST_PORT, Login, QuorumBarrier};
+use super::{FIRST_PORT, Login, QuorumBarrier, guard};
 use crate::failover::lease::Lease;
 use crate::server::cluster::Connection;
 use crate::server::home::Home;
@@ -98,13 +98,16 @@ impl Endpoint {
     /// # Errors
     /// When it is refused, or closed for a reason other than its client.
     pub async fn serve(self, client: UnixStream) -> io::Result<()> {
+        let is_trusted = guard::is_trusted(&client);
         let mut client = ServerSocket::new(client)?;
         let packet = timeout(TIMEOUT, read_startup(&mut client)).await??;
         if let Some(key) = packet.strip_prefix(&CANCEL.to_be_bytes()).and_then(CancelKey::decode) {
             return timeout(TIMEOUT, self.cancel(key)).await?;
         }
         match self.open(&packet).await {
-            Ok((route, login, first)) => self.relay(client, route, login, first).await,
+            Ok((route, login, first)) => {
+                self.relay(client, route, (login, is_trusted), first).await
+            }
             Err(error) => {
                 let mut message = BytesMut::new();
                 let fields = format!("SFATAL\0C08004\0Mshard {}: {error}\0\0", self.shard);
@@ -151,7 +154,7 @@ impl Endpoint {
         &self,
         client: ServerSocket,
         route: Route,
-        login: Login,
+        (login, is_trusted): (Login, bool),
         first: u8,
     ) -> io::Result<()> {
         let Route { server, lease, draining, lost } = route;
@@ -161,7 +164,11 @@ impl Endpoint {
         let status = Status::default();
         let requests = async {
             let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+            let mut partial = BytesMut::new();
             while from_client.read_buf(&mut buffer).await? > 0 {
+                if login == Login::Superuser && !is_trusted {
+                    guard::filter(&mut partial, &mut buffer).or(Err(ErrorKind::InvalidData))?;
+                }
                 status.is_idle.store(false, Ordering::Relaxed);
                 if status.is_ready.swap(false, Ordering::Relaxed) {
                     status.has_reset.store(insert_reset(&mut buffer), Ordering::Relaxed);
@@ -318,6 +325,7 @@ impl Responses {
 pub fn parse_any(bytes: &[u8]) {
     let _ = admit(bytes, "shop");
     insert_reset(&mut BytesMut::from(bytes));
+    let _ = guard::filter(&mut BytesMut::new(), &mut BytesMut::from(bytes));
     assert!(Responses::default().scan(bytes).is_none_or(|length| length <= bytes.len()));
 }
 

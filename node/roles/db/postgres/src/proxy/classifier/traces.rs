@@ -3,7 +3,7 @@
 //! A session can go on with another server if that server can be given the same. What
 //! functions do inside is not seen here; the [catalog](crate::proxy::catalog) knows that.
 
-use super::words::{Words, is, unquoted};
+use crate::server::words::{Words, is, unquoted};
 
 /// What keeps a session on its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

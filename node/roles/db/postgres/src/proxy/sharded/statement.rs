@@ -37,7 +37,7 @@ pub(super) struct Statement {
     /// The names of the settings that it may change, or `$N` for a name in a parameter.
     pub settings: BTreeSet<(Name, Scope)>,
     pub uses: Uses,
-    /// It has parentheses other than those of [`LOCAL_FUNCTIONS`].
+    /// It has operators, casts, or parentheses other than those of [`LOCAL_FUNCTIONS`].
     has_calls: bool,
     /// The settings must be sent again afterwards, even if it names none.
     pub unsettles: bool,
@@ -146,6 +146,7 @@ impl Statement {
                     self.read_call(unquoted(previous), words.clone());
                 }
                 b")" => depth = depth.saturating_sub(1),
+                [sign] if b"+-*/<>=~!@#%^&|`?:".contains(sign) => self.has_calls = true,
                 _ if self.is_ddl && is(word, "atomic") && is(previous, "begin") => {
                     is_in_body = !words.follows("end");
                 }
