@@ -56,7 +56,9 @@ class Psycopg:
             ]
             return repr((results, connection.info.transaction_status.name))
         except psycopg.Error as error:
-            it = error.diag
+            # If a pipeline's responses arrive in parts, a later statement's error hides the first.
+            is_hidden = isinstance(error, psycopg.errors.PipelineAborted) and error.__context__
+            it = (error.__context__ if is_hidden else error).diag
             message = it.message_primary or str(error)
             return Failure(it.sqlstate, message, it.constraint_name, it.table_name)
 

@@ -87,17 +87,18 @@ fn is_postgres_dump(path: &Path) -> bool {
         && magic == *b"PGDMP"
 }
 
-/// Creates a missing database, on the engine that can load `backup`.
+/// Creates a missing database, on the engine that can load `backup`: a file or an archive.
 pub async fn ensure(
     screen: &Screen,
     client: &Client,
     database: &str,
-    backup: Option<&Path>,
+    backup: &Path,
 ) -> Result<(), Trouble> {
     let status: Status = client.get("/api/v1/status").await?;
     if !names(&status.db).iter().any(|known| known == database) {
         let name = database.to_owned();
-        let change = if backup.is_some_and(is_postgres_dump) {
+        // Only PostgreSQL's archives have this file.
+        let change = if is_postgres_dump(backup) || backup.join("system").is_file() {
             Change::CreateDatabaseOn { name, engine: Engine::Postgres }
         } else {
             Change::CreateDatabase { name }
@@ -105,10 +106,10 @@ pub async fn ensure(
         let patience = Patience { timeout: Some(CREATE) };
         let options = ChangeOptions { dry_run: false, if_index: None, patience };
         mutation::run(screen, client, change, &options).await?;
-        match backup {
+        match backup.is_dir() {
             // A file can be restored through a node without a replica.
-            Some(_) => lead_here_if_possible(screen, client, database).await?,
-            None => lead_here(screen, client, database).await?,
+            false => lead_here_if_possible(screen, client, database).await?,
+            true => lead_here(screen, client, database).await?,
         }
     }
     Ok(())

@@ -184,7 +184,8 @@ async fn restore(
     archive: Option<PathBuf>,
     at: ArchiveMoment,
 ) -> Result<RestoreReport, Trouble> {
-    archives::ensure(screen, client, database, file.as_deref()).await?;
+    let backup = archive.clone().or(file.clone()).unwrap_or_default();
+    archives::ensure(screen, client, database, &backup).await?;
     let path = format!("/api/v1/databases/{}/", encode(database));
     Ok(match archive {
         Some(dir) => {

@@ -165,6 +165,9 @@ fn restore_in_place_and_fail_over(engine: &str) {
         cluster.running().iter().all(|node| replicas_on_disk(&cluster, node) == 1)
     });
     assert_eq!(try_sql(&cluster, &absent, "shop", ROWS).expect(0).stdout, "2|5\n");
+    cluster.ctl(&["db", "restore", "fresh", "--archive", &archive, "--replace"]).expect(0);
+    assert_eq!(try_sql(&cluster, "n1", "fresh", ROWS).expect(0).stdout, "2|5\n");
+    cluster.ctl(&["db", "rm", "fresh", "--without-backup"]).expect(0);
 
     // So does the off-site backup.
     sql(&cluster, "shop", "INSERT INTO t VALUES (8)");

@@ -177,6 +177,8 @@ fn an_interrupted_drain_loses_no_write_and_a_lost_node_needs_a_fenced_restore() 
         generations(&cluster, &first).is_empty()
     });
     assert!(drain.wait().unwrap().success());
+    let operations = cluster.ctl(&["op", "ls", "-o", "json"]).expect(0);
+    operations.saying("wait for diary to be healthy");
     assert_eq!(get(&cluster, "/"), rows);
 
     cluster.ctl(&["node", "uncordon", &first]).expect(0);

@@ -210,3 +210,22 @@ fn voters_notice_that_the_process_of_their_leader_has_ended() {
         log.contains("the leader's process has exited")
     });
 }
+
+#[test]
+#[ignore = "long"]
+fn a_vote_does_not_return_to_the_node_that_it_was_moved_from() {
+    let cluster = Cluster::builder().nodes(4).dcs(&["east"]).start();
+    let find = |is_public: bool, votes: bool| {
+        let mut nodes = cluster.status().nodes.into_iter();
+        nodes.find(|it| {
+            (it.roles.contains(&Role::Lb), it.control != ControlRole::Follower)
+                == (is_public, votes)
+        })
+    };
+    eventually("only a load balancer has no vote", SOON, || {
+        find(false, false).is_none() && cluster.voters().len() == 3
+    });
+    let (from, to) = (find(false, true).unwrap().name, find(true, false).unwrap().name);
+    cluster.ctl(&["move", "control", &to, "--from", &from]).expect(0).saying("is excluded");
+    eventually("it votes no more", SOON, || !cluster.voters().contains(&from));
+}

@@ -81,7 +81,7 @@ pub async fn restore(
     }
     // Both handles share one offset, which is how much has been sent.
     let (mut probe, size) = (file.try_clone().map_err(failed)?, metadata.len());
-    archives::ensure(screen, client, database, Some(&path)).await?;
+    archives::ensure(screen, client, database, &path).await?;
     let status = || match probe.stream_position() {
         Ok(sent) if sent < size => meter::fraction("uploading", sent, size),
         _ => "restoring".to_owned(),

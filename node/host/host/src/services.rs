@@ -26,6 +26,8 @@ use crate::{follow, log_search, logs, traces};
 
 /// Bundles that peers make this node fetch at once.
 const FETCHES: usize = 4;
+/// How long a further one waits for its turn.
+const FETCH_WAIT: std::time::Duration = std::time::Duration::from_secs(120);
 
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallRefusal> {
     encoding::decode(body).map_err(|error| {
@@ -256,7 +258,8 @@ async fn fetch_bundle(
     places: Arc<Semaphore>,
     call: IncomingCall,
 ) -> Result<Bytes, CallRefusal> {
-    let Ok(_place) = places.try_acquire() else { return Err(CallRefusal::Overloaded) };
+    let place = tokio::time::timeout(FETCH_WAIT, places.acquire()).await;
+    let Ok(Ok(_place)) = place else { return Err(CallRefusal::Overloaded) };
     let request: FetchBundle = decode(&call.body)?;
     node.bundles.fetch(request.digest).await.map_err(|why| {
         CallRefusal::from(

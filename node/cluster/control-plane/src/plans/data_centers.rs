@@ -54,13 +54,15 @@ pub(super) fn drain(dc: &str, state: &State, view: &View) -> Result<Planned, Fai
         let what = format!("wait for {} to be empty", node.name);
         StepRecord::new(what, Work::NodeEmpty { node: node.id }, drain_step_ms(state))
     };
+    let recoveries =
+        nodes.iter().flat_map(|node| super::volumes::recovery_steps(node, state, view));
     Ok(Some(NewOperation {
         kind: "dc-drain".to_owned(),
         summary: format!("drain the data center {dc}"),
         result: format!("{dc} is drained"),
         subjects: nodes.iter().map(|node| node_subject(&node.name)).collect(),
         initial: nodes.iter().map(leave).collect(),
-        steps: nodes.iter().map(wait).collect(),
+        steps: nodes.iter().map(wait).chain(recoveries).collect(),
         compensation: Vec::new(),
     }))
 }

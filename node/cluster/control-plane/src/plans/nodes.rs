@@ -36,17 +36,17 @@ pub(super) fn drain(name: &str, state: &State, view: &View) -> Result<Planned, F
     }
     refuse_last(node, state, view)?;
     postgres::refuse_to_leave(node, state, view)?;
+    let empty = Work::NodeEmpty { node: node.id };
+    let mut steps =
+        vec![StepRecord::new(format!("wait for {name} to be empty"), empty, drain_step_ms(state))];
+    steps.extend(super::volumes::recovery_steps(node, state, view));
     Ok(Some(NewOperation {
         kind: "drain".to_owned(),
         summary: format!("drain {name}"),
         result: format!("{name} is drained"),
         subjects: vec![node_subject(name)],
         initial: vec![Command::SetDraining { node: node.id, on: true }],
-        steps: vec![StepRecord::new(
-            format!("wait for {name} to be empty"),
-            Work::NodeEmpty { node: node.id },
-            drain_step_ms(state),
-        )],
+        steps,
         compensation: Vec::new(),
     }))
 }

@@ -294,6 +294,7 @@ pub(super) fn move_role(
         Work::RoleOn { role, node: node.id },
         STEP_MS,
     )];
+    let is_named = from.is_some();
     let Some(from) = from.or_else(|| giver(role, node, state, view)) else {
         return Err(Failure::new(Code::Precondition, format!("no node has the {role} role"))
             .next(format!("run `ctl role add {name} {role}`")));
@@ -331,18 +332,33 @@ pub(super) fn move_role(
         Work::RoleOff { role, node: from.id },
         drain_step_ms(state),
     ));
-    steps.push(StepRecord::new(
-        format!("make {} eligible for {role} again", from.name),
-        Work::Apply(vec![lift]),
-        STEP_MS,
-    ));
+    let mut result = format!("the {role} role was moved from {} to {name}", from.name);
+    if role == Role::Control && is_named && would_vote_again(from.id, node.id, state, view) {
+        result += &format!("; {0} is excluded until `ctl role add {0} control`", from.name);
+    } else {
+        steps.push(StepRecord::new(
+            format!("make {} eligible for {role} again", from.name),
+            Work::Apply(vec![lift]),
+            STEP_MS,
+        ));
+    }
     Ok(Some(NewOperation {
         kind: "move".to_owned(),
         summary: format!("move {role} from {} to {name}", from.name),
-        result: format!("the {role} role was moved from {} to {name}", from.name),
+        result,
         subjects: vec![role_subject(role), node_subject(name), node_subject(&from.name)],
         initial,
         steps,
         compensation: undo(back),
     }))
+}
+
+/// Whether the scheduler would return a moved vote, for example because another voter is public.
+fn would_vote_again(from: NodeId, to: NodeId, state: &State, view: &View) -> bool {
+    let (mut state, mut view) = (state.clone(), view.clone());
+    state.nodes.entry(to).and_modify(|it| _ = it.pins.insert(Role::Control, Pin::Include));
+    state.nodes.entry(from).and_modify(|it| _ = it.pins.remove(&Role::Control));
+    view.voters.remove(&from);
+    view.voters.insert(to);
+    crate::decisions::placement::voters(&state, &view).contains(&from)
 }

@@ -112,6 +112,24 @@ pub(super) fn remove(app: &str, accept_data_loss: bool, state: &State) -> Result
     }))
 }
 
+/// The steps of a drain that wait until the apps that served from a volume on `node` serve again.
+pub(super) fn recovery_steps(
+    node: &crate::state::NodeRecord,
+    state: &State,
+    view: &View,
+) -> Vec<StepRecord> {
+    let moved =
+        state.volumes.values().filter(|it| it.node() == Some(node.id) && view.is_up(node.id));
+    let serves = |app: &&String| {
+        state.instances_of(app).any(|it| it.node == node.id && view.is_healthy(it.node, it.id))
+    };
+    let wait = |app: &String| {
+        let work = Work::Converged { app: app.clone(), dc: node.dc.clone() };
+        StepRecord::new(format!("wait for {app} to be healthy"), work, super::drain_step_ms(state))
+    };
+    moved.map(|it| &it.app).filter(serves).map(wait).collect()
+}
+
 /// Refuses an operation that would wait in vain for a process that needs a volume.
 pub(super) fn refuse_outage(new: &NewOperation, state: &State, view: &View) -> Result<(), Failure> {
     let adds_volume = new.initial.iter().any(|command| {

@@ -128,7 +128,8 @@ impl Replicas {
             .is_some_and(|it| !it.is_inactive());
         let closes_sessions = is_active
             && member.is_primary()
-            && member.catalog.has_stateful_code(&member.home, &replica.database).await?;
+            && member.catalog.has_stateful_code(&member.home, &replica.database).await
+                != Some(false);
         Some(Measurement { bytes, closes_sessions })
     }
 

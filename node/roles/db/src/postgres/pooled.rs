@@ -253,7 +253,7 @@ impl PooledClient {
             Err(Refused::ByNode(error)) => return Err(Some(fatal(&error))),
             Err(Refused::ByServer(message)) => return Err(Some(message)),
         };
-        let mut _pin;
+        let (mut _pin, mut grace) = (None, None);
         server.session.state = loop {
             let session = &mut server.session.server;
             swap(&mut session.relay, &mut self.relay);
@@ -271,7 +271,10 @@ impl PooledClient {
             }
             let catalog =
                 match self.progress.catalog.latest().filter(|it| self.relay.memory().ran_on(it)) {
-                    None => Box::pin(self.newer_catalog(client, input, &mut slot)).await,
+                    None => {
+                        let grace = *grace.get_or_insert_with(|| Instant::now() + CATALOG_GRACE);
+                        Box::pin(self.newer_catalog(client, input, &mut slot, grace)).await
+                    }
                     known => known,
                 };
             let Some(catalog) = catalog else { continue };
@@ -302,8 +305,10 @@ impl PooledClient {
         client: &mut (impl AsyncRead + Unpin),
         input: &mut BytesMut,
         slot: &mut Option<Slot<Backend>>,
+        grace: Instant,
     ) -> Option<Arc<Catalog>> {
         loop {
+            slot.take_if(|_| Instant::now() >= grace);
             let request = async {
                 // Otherwise a busy client would always be first, and never give up its session.
                 sleep(VERSION_CHECK).await;
@@ -315,10 +320,9 @@ impl PooledClient {
             tokio::select! {
                 Some(catalog) = self.progress.catalog.current() => return Some(catalog),
                 () = request => break,
-                () = sleep(CATALOG_GRACE) => *slot = None,
+                () = sleep(CATALOG_GRACE) => {}
             }
         }
-        *slot = None;
         self.relay.memory().tie_until_inspected(Tie::Function);
         None
     }

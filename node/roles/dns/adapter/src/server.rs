@@ -27,7 +27,7 @@ struct NameServer {
     /// Holds the server while it waits for a failure.
     failure: Option<AbortHandle>,
     /// The load balancers that the served zones omit because they do not listen.
-    closed: BTreeSet<NodeId>,
+    closed: BTreeSet<(Role, NodeId)>,
 }
 
 pub fn spec(role: Arc<DnsRole>) -> ChildSpec {

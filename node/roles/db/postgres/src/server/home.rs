@@ -35,7 +35,7 @@ const JOINING: &str = "joining";
 const PROMISE: &str = "promise";
 /// The node's last reversion when the data directory was created.
 const REVERSION: &str = "reversion";
-/// Exists from a scrub that found a damaged page until a rebuild or a clean scrub.
+/// Exists from the detection of a damaged page until a rebuild or a clean scrub.
 const DAMAGED: &str = "damaged";
 
 /// The directory of a copy.
@@ -256,7 +256,7 @@ impl Home {
         disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Whether the last scrub of this data directory found a damaged page.
+    /// Whether this data directory is known to have a damaged page.
     pub(crate) fn is_damaged(&self) -> bool {
         self.0.join(DAMAGED).exists()
     }

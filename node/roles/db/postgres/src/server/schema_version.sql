@@ -12,7 +12,7 @@ DECLARE
     unlocked tid[];
 BEGIN
     -- Apps run these all the time, and they hide no code behind a name.
-    IF TG_TAG IN ('REFRESH MATERIALIZED VIEW', 'DROP TABLE', 'DROP INDEX')
+    IF TG_TAG IN ('REFRESH MATERIALIZED VIEW', 'REINDEX', 'DROP TABLE', 'DROP INDEX')
         OR (SELECT bool_and(schema_name IS NOT DISTINCT FROM 'pg_temp'
                 AND object_type IN ('table', 'index', 'sequence'))
             FROM pg_event_trigger_ddl_commands()) THEN

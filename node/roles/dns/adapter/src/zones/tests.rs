@@ -130,13 +130,17 @@ fn a_balancer_that_does_not_listen_is_omitted_unless_none_does() {
     let mut state = state();
     owners(&mut state, Role::Dns, &[1]);
     owners(&mut state, Role::Lb, &[1, 2]);
-    let listed = |closed: &[NodeId]| {
+    owners(&mut state, Role::Cdn, &[1, 2]);
+    let listed = |role: Role, closed: &[NodeId]| {
         let mut zones = zones(ME, &state, &members(&[(2, 1, Alive)]));
-        crate::starting::omit(&mut zones, &closed.iter().copied().collect(), &state);
-        zones.zones[0].targets.iter().map(|it| it.address.to_string()).collect::<Vec<_>>()
+        crate::starting::omit(&mut zones, &closed.iter().map(|it| (role, *it)).collect(), &state);
+        [&zones.zones[0].targets, &zones.zones[0].edges]
+            .map(|all| Vec::from_iter(all.iter().map(|it| it.address.to_string())).join(" "))
     };
-    assert_eq!(listed(&[NodeId(2)]), ["192.0.2.1"]);
-    assert_eq!(listed(&[ME, NodeId(2)]), ["192.0.2.1", "192.0.2.2"]);
+    let (first, both) = ("192.0.2.1", "192.0.2.1 192.0.2.2");
+    assert_eq!(listed(Role::Lb, &[NodeId(2)]), [first, both]);
+    assert_eq!(listed(Role::Cdn, &[NodeId(2)]), [both, first]);
+    assert_eq!(listed(Role::Lb, &[ME, NodeId(2)]), [both, both]);
 }
 
 #[test]

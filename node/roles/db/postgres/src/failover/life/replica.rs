@@ -121,6 +121,10 @@ impl Life {
                         health.request_rebuild();
                         return Err(Problem::new(Defect::Damage.to_string()).into());
                     }
+                    // A restart would erase the server's own record.
+                    if !home.is_damaged() {
+                        home.set_damaged(true)?;
+                    }
                     following.is_damaged = true;
                 }
                 say(report, Report { settings: loaded, ..following });

@@ -44,6 +44,8 @@ struct Cached {
     stamp: Vec<String>,
     /// When the last successful check on the primary began.
     checked: Option<Instant>,
+    /// When the last load began.
+    loaded: Option<Instant>,
     invalidated: Option<Instant>,
 }
 
@@ -146,6 +148,7 @@ impl CatalogCache {
         link: &mut Link<S>,
         began: Option<Instant>,
     ) -> Result<Arc<Catalog>, Reason> {
+        let called = Some(Instant::now());
         let stamp = async {
             link.query(format!("{SETTINGS} SELECT {HAS_VERSION} AS rung_catalog").as_bytes());
             let version = if link.rows().await? == ["t"] { VERSION } else { "NULL" };
@@ -159,17 +162,21 @@ impl CatalogCache {
         let _only_one = self.loading.lock().await;
         {
             let mut cached = self.cached();
-            let is_same = |it: &Arc<Catalog>| it.version.is_some() && cached.stamp == stamp;
+            let is_same = |it: &Arc<Catalog>| {
+                (it.version.is_some() || cached.loaded > called) && cached.stamp == stamp
+            };
             if let Some(catalog) = cached.catalog.clone().filter(is_same) {
                 cached.checked = cached.checked.max(began);
                 return Ok(catalog);
             }
         }
+        let loaded = Some(Instant::now());
         let (stamp, catalog) = load(link, &query).await.inspect_err(|why| {
             tracing::warn!(role = "db", database = self.database, %why, "the catalog was not loaded");
         })?;
         let mut cached = self.cached();
         (cached.catalog, cached.stamp, cached.checked) = (Some(Arc::clone(&catalog)), stamp, began);
+        cached.loaded = loaded;
         Ok(catalog)
     }
 }
