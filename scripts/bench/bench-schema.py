@@ -39,17 +39,16 @@ def busy_microseconds() -> int:
 
 
 def cost(url: str, count: int) -> float:
-    """Four of five statements read a row by its key, and the others update one."""
-    before, mix = busy_microseconds(), ["-bselect-only@4", "-f-@1"]
-    update = b"\\set k random(1, 99999)\nUPDATE pgbench_accounts SET abalance = 1 WHERE aid = :k"
-    subprocess.check_output(["pgbench", f"-nc{CLIENTS}", f"-t{count}", *mix, url], input=update)
+    """Per transaction. One in 21 writes, and the others read a row by its key."""
+    before, mix = busy_microseconds(), ["-bselect-only@20", "-bsimple-update@1"]
+    subprocess.check_output(["pgbench", f"-nc{CLIENTS}", f"-t{count}", *mix, url])
     return (busy_microseconds() - before) / count / CLIENTS
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, default=Path("target/release"))
-    parser.add_argument("--statements", type=int, default=2500, help="per client and round")
+    parser.add_argument("--transactions", type=int, default=1500, help="per client and round")
     options = parser.parse_args()
     with cluster(options.bin, nodes=3) as rung:
         for name in ("small", "large"):
@@ -67,10 +66,9 @@ def main() -> None:
                 if shard["primary"] != primary:
                     rung.ctl("promote", primary, "--database", shard["database"])
                     wait_for("the replicas", partial(rung.ctl, "can-lose", "1"))
-            rounds = [[cost(url, options.statements) for url in urls] for _ in range(ROUNDS)]
+            rounds = [[cost(url, options.transactions) for url in urls] for _ in range(ROUNDS)]
             small, large = map(statistics.median, zip(*rounds, strict=True))
             print(f"{mode}: {small:.0f} and {large:.0f} microseconds, ratio {large / small:.2f}")
-        print(rung.ctl("db", "top").partition("SERVED BY")[2])
 
 
 if __name__ == "__main__":

@@ -31,16 +31,19 @@ pub async fn watch_defects(
     server: &Admin,
     report: &watch::Sender<Report>,
 ) -> Infallible {
-    let (mut missing, mut checked) = (None, None);
+    let (mut inside, mut missing, mut checked) = (None, None, None);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let position = Some(report.borrow().position);
-        // An idle database creates no extension.
-        if (position != checked || missing.is_some())
-            && let Ok(inside) = Admin::in_database(&home.run(), database).await
+        if inside.as_ref().is_none_or(Admin::is_closed) {
+            inside = Admin::in_database(&home.run(), database).await.ok();
+        }
+        // The second query reads the control file of every installed extension.
+        if let Some(inside) = &inside
+            && let Ok(in_use) = inside.ask("SELECT array_agg(oid) FROM pg_extension").await
+            && (in_use != checked || missing.is_some())
             && let Ok(names) = inside.ask(MISSING_EXTENSIONS).await
         {
-            (missing, checked) = (names, position);
+            (missing, checked) = (names, in_use);
         }
         let is_damaged = home.is_damaged() || matches!(server.ask(HAS_FAILURE).await, Ok(Some(_)));
         let defect =
