@@ -1,5 +1,6 @@
-//! One app on all stores in three data centers, under random overlapping operations and faults.
-//! After each round the cluster must converge unaided and have every acknowledged write.
+//! One app on all stores in three distant data centers, under overlapping operations and faults.
+//! After each round the cluster must converge unaided and have every acknowledged write. So must
+//! the continuous backup, which is restored at the end.
 //!
 //! `RUNG_TEST_ROUNDS` sets the number of rounds, and `RUNG_TEST_SEED` their contents.
 
@@ -14,6 +15,7 @@ use rung_proto::api::{Finding, NodeState, Severity};
 use rung_test_support::{seed, size, skipped};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
+use rung_tests::failing_sync::FailingSync;
 use rung_tests::files_attack::APP;
 use rung_tests::ledger::{Ledger, Store, TABLE};
 use rung_tests::process::signal;
@@ -27,6 +29,7 @@ const CLIENTS: [&str; 2] = ["n1", "n2"];
 const POSTGRES: &str = "accounts";
 const ROLES: [&str; 4] = ["db", "queue", "files", "redis"];
 const STORES: &str = "[db]\nengine = 'embedded'\nreplicas = 2\n[queue]\n[files]\n[redis]\n[cache]";
+const DCS: [&str; 3] = ["east", "west", "north"];
 const MIN_NODES: usize = 5;
 const MAX_SHARDS: usize = 3;
 /// Longer than the cluster waits before it replaces a node's replicas.
@@ -48,19 +51,21 @@ enum Action {
     Wipe,
     Kill,
     Pause,
+    /// The disk of a node stalls for a few seconds.
+    Stall,
 }
 
 /// Five rounds use up one shuffled deck. It has one wipe, since two at once may lose a majority.
-const DECK: [Action; 15] = {
+const DECK: [Action; 17] = {
     use Action::{
-        Deploy, Drain, Kill, Move, Pause, Pool, Promote, Rebalance, Reshard, Resize, Wipe,
+        Deploy, Drain, Kill, Move, Pause, Pool, Promote, Rebalance, Reshard, Resize, Stall, Wipe,
     };
     [
         Pool, Pool, Move, Promote, Rebalance, Reshard, Reshard, Deploy, Drain, Resize, Resize,
-        Wipe, Kill, Kill, Pause,
+        Wipe, Kill, Kill, Pause, Stall, Stall,
     ]
 };
-const ACTIONS_PER_ROUND: usize = 3;
+const ROUNDS_PER_DECK: usize = 5;
 
 struct Site {
     cluster: Cluster,
@@ -72,6 +77,7 @@ struct Site {
     commands: Vec<(Action, JoinHandle<Run>)>,
     succeeded: BTreeMap<Action, usize>,
     doors: Vec<Doors>,
+    disks: BTreeMap<String, FailingSync>,
     /// The numbers of the shards as of the start of the round.
     shards: Vec<u32>,
 }
@@ -87,8 +93,22 @@ fn release(number: u32) -> Hello {
 
 impl Site {
     fn start() -> Self {
-        let builder = Cluster::builder().nodes(MIN_NODES as u8).dcs(&["east", "west", "north"]);
-        let mut cluster = builder.alone().start();
+        let builder = Cluster::builder().nodes(MIN_NODES as u8).dcs(&DCS);
+        let mut cluster = builder.argument("--simulate-links").alone().start();
+        let disks = (1..=MIN_NODES + 1).map(|number| {
+            let dir = cluster.dir().join(format!("disk{number}"));
+            std::fs::create_dir(&dir).expect("a directory");
+            (format!("n{number}"), FailingSync::build(&dir))
+        });
+        let disks = BTreeMap::from_iter(disks);
+        for node in cluster.running() {
+            cluster.stop(&node);
+            cluster.restart_with(&node, &disks[&node].variables());
+        }
+        cluster.wait_settled();
+        let [target, key] =
+            ["target", "key"].map(|it| cluster.dir().join(it).display().to_string());
+        cluster.ctl(&["backup", "setup", &target, "--key-out", &key]).expect(0);
         cluster.deploy_hello(&release(0));
         cluster.ctl(&["db", "create", POSTGRES, "--engine", "postgres"]).expect(0);
         let doors =
@@ -96,7 +116,7 @@ impl Site {
         let (healthy, victims, commands, succeeded, shards) = Default::default();
         let (random, doors) = (StdRng::seed_from_u64(seed()), doors.concat());
         let mut site =
-            Self { cluster, random, healthy, victims, commands, succeeded, doors, shards };
+            Self { cluster, random, healthy, victims, commands, succeeded, doors, disks, shards };
         site.converge(false);
         for doors in site.doors.iter().step_by(CLIENTS.len()) {
             eventually("the table is created", SOON, || {
@@ -104,6 +124,24 @@ impl Site {
             });
         }
         site
+    }
+
+    fn separate_data_centers(&self) {
+        for (a, b) in [(0, 1), (1, 2), (0, 2)] {
+            self.insist(&format!("chaos link {} {} --delay 15ms --for 20m", DCS[a], DCS[b]))
+                .expect(0);
+        }
+    }
+
+    /// Replaces every store with its backup.
+    fn restore(&mut self) {
+        self.insist("backup now").expect(0);
+        for name in [APP, POSTGRES] {
+            let mut restore =
+                self.cluster.ctl_command("n1", &["backup", "restore", name, "--accept-data-loss"]);
+            run(&mut restore, CONVERGENCE * 2).expect(0);
+        }
+        self.converge(false);
     }
 
     fn ledgers(&self) -> [Ledger; 5] {
@@ -135,6 +173,7 @@ impl Site {
         let outage = match action {
             Action::Kill | Action::Pause if self.random.random_ratio(1, 10) => LONG_OUTAGE,
             Action::Kill | Action::Pause => short,
+            Action::Stall => short * 2,
             _ => Duration::ZERO,
         };
         println!("  {action:?} {node} {outage:?}");
@@ -207,6 +246,10 @@ impl Site {
                 self.cluster.kill(&node);
                 doors.for_each(|it| it.write.was_killed());
             }
+            Action::Stall => {
+                let node = self.victim(action, &[]);
+                self.disks[&node].delay(60_000);
+            }
             Action::Pause => {
                 let node = self.victim(action, &[]);
                 signal(self.cluster.pid(&node), "STOP");
@@ -229,7 +272,9 @@ impl Site {
 
     fn join(&mut self, number: u8) {
         println!("  n{number} joins");
-        self.cluster.join(number);
+        let (node, arguments) = (format!("n{number}"), self.cluster.join_arguments(number));
+        let arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+        self.cluster.spawn_with(&node, &arguments, &self.disks[&node].variables());
     }
 
     fn wipe(&mut self, node: &str) {
@@ -247,7 +292,8 @@ impl Site {
         for (end, action, node) in &victims {
             sleep(end.saturating_duration_since(Instant::now()));
             match action {
-                Action::Kill => self.cluster.spawn(node, &[]),
+                Action::Kill => self.cluster.spawn_with(node, &[], &self.disks[node].variables()),
+                Action::Stall => self.disks[node].fail(false),
                 Action::Pause => signal(self.cluster.pid(node), "CONT"),
                 _ => {}
             }
@@ -341,7 +387,9 @@ fn the_cluster_converges_and_loses_no_write_under_random_overlapping_operations(
             deck.shuffle(&mut site.random);
         }
         ledgers.iter_mut().for_each(Ledger::start);
-        for action in deck.drain(..ACTIONS_PER_ROUND) {
+        site.separate_data_centers();
+        let rounds_left = ROUNDS_PER_DECK - (round - 1) % ROUNDS_PER_DECK;
+        for action in deck.drain(..deck.len() / rounds_left) {
             sleep(Duration::from_millis(site.random.random_range(0..600)));
             site.begin(action);
         }
@@ -356,6 +404,11 @@ fn the_cluster_converges_and_loses_no_write_under_random_overlapping_operations(
         results.iter().for_each(|(outcomes, total)| println!("  {total} found; {outcomes:?}"));
         site.converge(false);
     }
+    // The checks have consumed all jobs, so the queue needs new ones.
+    ledgers.iter_mut().for_each(Ledger::start);
+    ledgers.iter_mut().for_each(|it| drop(it.stop()));
+    site.restore();
+    println!("restored {:?} writes", ledgers.each_mut().map(|it| it.check(true)));
     println!("{rounds} rounds in {:?}; successful commands: {:?}", began.elapsed(), site.succeeded);
     assert!(site.succeeded.values().sum::<usize>() >= rounds / 2, "most commands were refused");
 }
