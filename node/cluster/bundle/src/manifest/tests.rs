@@ -227,7 +227,7 @@ fn pooling_needs_postgresql_and_format_15() {
     for (text, expected) in [
         (with("pool = 'statement'"), "expected \"transaction\""),
         (with("pool_size = 7"), "needs pool"),
-        (with("reads = 'replica'"), "or \"replicas\""),
+        (with("reads = 'replica'"), "\"replicas\" or"),
         (with("pool = 'transaction'\npool_size = 0"), "between 1 and"),
         (with("pool = 'transaction'").replace("postgres", "embedded"), "needs engine"),
     ] {

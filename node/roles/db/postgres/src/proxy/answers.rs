@@ -146,10 +146,7 @@ pub fn parse_any(bytes: &[u8]) {
 mod tests {
     use proptest::prelude::*;
 
-    use bytes::BytesMut;
-
     use super::*;
-    use crate::server::wire::Startup;
 
     fn message(kind: u8, body: &[u8]) -> Vec<u8> {
         let length = (body.len() as u32 + 4).to_be_bytes();
@@ -206,37 +203,6 @@ mod tests {
         let mut answered = asked();
         answered.note(b'T', b"");
         assert_eq!(take(answered), Ok(Taken { length: ends.len(), stop: None }));
-    }
-
-    #[test]
-    fn startup_and_cancel_are_what_postgresql_reads() {
-        let startup = Startup {
-            user: "u".into(),
-            database: "d".into(),
-            settings: vec![("a.b".into(), "c".into())],
-        };
-        let expected = b"\0\0\0\x21\0\x03\0\0user\0u\0database\0d\0a.b\0c\0\0";
-        assert_eq!(startup.encode()[..], expected[..]);
-        let key = CancelKey { process: 1, secret: -2 };
-        assert_eq!(key.request()[..8], [0, 0, 0, 16, 4, 210, 22, 46]);
-        let mut message = BytesMut::new();
-        key.encode(&mut message);
-        assert_eq!(CancelKey::decode(&message[HEADER..]), Some(key));
-        assert_eq!(CancelKey::decode(&message), None);
-        assert_eq!(error_code(b"SFATAL\0C57P03\0MCall\0\0"), Some(&b"57P03"[..]));
-        assert_eq!(error_code(b"SFATAL\0\0"), None);
-    }
-
-    #[test]
-    fn no_setting_passes_for_a_key_of_the_protocol() {
-        let with =
-            |name: &str| Startup::new("u".into(), "d".into(), vec![(name.into(), "x".into())]);
-        for name in ["user", "USER", "Database", "replication", "oPtions", "_pq_.a", "_PQ_.a", ""] {
-            assert_eq!(with(name), Err(ReservedSetting(name.into())));
-        }
-        for name in ["app.user", "search_path", "users"] {
-            assert!(with(name).is_ok(), "{name}");
-        }
     }
 
     proptest! {

@@ -66,7 +66,10 @@ impl Memory {
             }
             _ => return,
         };
-        if kind == b'Q' && is(text, "discard all") && self.is_between() {
+        if kind == b'Q'
+            && is(text.strip_suffix(b";").unwrap_or(text), "discard all")
+            && self.is_between()
+        {
             (self.code.recent, self.code.earlier) = Default::default();
         }
         let differs =
