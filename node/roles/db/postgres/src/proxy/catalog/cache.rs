@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use rung_runtime::TaskSet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
@@ -60,6 +61,7 @@ pub struct CatalogCache {
     link: tokio::sync::Mutex<Option<((u64, u64), Link)>>,
     loading: tokio::sync::Mutex<()>,
     is_refreshing: AtomicBool,
+    tasks: TaskSet,
 }
 
 impl CatalogCache {
@@ -87,7 +89,7 @@ impl CatalogCache {
         self.checked_within(MAX_AGE / 2).or_else(|| {
             if self.primary.is_some() && !self.is_refreshing.swap(true, Ordering::AcqRel) {
                 let cache = Arc::clone(self);
-                tokio::spawn(async move {
+                self.tasks.spawn(async move {
                     let began = Instant::now();
                     // During a long migration, loads take at most half of the time.
                     let loaded = cache.current().await;
@@ -109,7 +111,7 @@ impl CatalogCache {
     pub async fn current(self: &Arc<Self>) -> Option<Arc<Catalog>> {
         let (called, cache) = (Instant::now(), Arc::clone(self));
         let (result, received) = tokio::sync::oneshot::channel();
-        tokio::spawn(async move {
+        self.tasks.spawn(async move {
             let mut slot = cache.link.lock().await;
             // The server may have closed an idle session.
             for _ in 0..1 + usize::from(slot.is_some()) {
