@@ -77,7 +77,7 @@ async fn a_foreign_dump_is_restored_with_all_its_data_or_not_at_all() {
     let needs_extension = "CREATE EXTENSION pg_buffercache; CREATE VIEW v AS TABLE pg_buffercache";
     // A policy is restored after large objects, which `pg_restore` would commit.
     let fails_late = "CREATE TABLE u (); SELECT lo_create(8); CREATE POLICY p ON u TO reader";
-    for (schema, cause) in [(needs_extension, "skipped an extension"), (fails_late, "reader")] {
+    for (schema, cause) in [(needs_extension, "an extension: "), (fails_late, "reader")] {
         let problem = restore_foreign(&lab, schema).await.unwrap_err();
         assert!(problem.0.contains(cause), "{problem}");
         assert_eq!(lab.ask(content).await, Ok(vec![(99, 5)]));
