@@ -22,6 +22,10 @@ const KIND_ANSWER: u8 = 1;
 const KIND_REFUSAL: u8 = 2;
 const KIND_POST: u8 = 3;
 
+/// Frames up to this size get their own allocation. Caches and logs retain bodies and account for
+/// their length, while a slice would keep the whole receive buffer alive.
+const MAX_COPIED: usize = 32 * 1024;
+
 /// The most that a frame has beside its body and its length.
 pub(crate) const MAX_HEADER: usize = 1 + 8 + 2 + 4;
 
@@ -105,7 +109,12 @@ pub fn take_frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>, 
         return Ok(None);
     }
     buffer.advance(LENGTH);
-    parse_frame(buffer.split_to(size).freeze()).map(Some)
+    if size > MAX_COPIED {
+        return parse_frame(buffer.split_to(size).freeze()).map(Some);
+    }
+    let frame = Bytes::copy_from_slice(&buffer[..size]);
+    buffer.advance(size);
+    parse_frame(frame).map(Some)
 }
 
 /// Reads one frame, without its length.
@@ -299,6 +308,15 @@ mod tests {
     fn a_length_over_the_limit_is_refused_before_its_bytes_arrive() {
         let mut buffer = BytesMut::from(&[0xff, 0xff, 0xff, 0xff][..]);
         assert!(matches!(take_frame(&mut buffer, LIMIT), Err(FrameError::TooLarge { .. })));
+    }
+
+    #[test]
+    fn a_retained_small_body_does_not_pin_the_receive_buffer() {
+        let mut buffer = BytesMut::with_capacity(MAX_COPIED);
+        put_frame(&Frame::Post { service: 1, body: Bytes::from_static(b"row") }, &mut buffer);
+        let retained = take_frame(&mut buffer, LIMIT).unwrap();
+        assert!(buffer.try_reclaim(MAX_COPIED));
+        assert!(retained.is_some());
     }
 
     #[test]
