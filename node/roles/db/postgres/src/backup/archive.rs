@@ -27,7 +27,7 @@ use crate::server::home::{Home, make_for, remove_all};
 use crate::server::place::place;
 use crate::server::process::{Ends, Tail, run, spawn};
 use crate::server::sql::Admin;
-use crate::server::timelines::WAL;
+use crate::server::timelines::{WAL, places, segment_in_history};
 
 /// How often it is looked whether the archive has everything.
 const LOOK: Duration = Duration::from_secs(1);
@@ -178,15 +178,25 @@ fn has_diverged(archive: &Path, own: &Path, timeline: u32, position: u64) -> io:
     let names =
         fs::read_dir(archive)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let names = names.collect::<io::Result<Vec<_>>>()?;
-    let newest = names.iter().filter_map(|name| Some((name.get(..24)?, place(name)?, name))).max();
-    let Some((segment, start, name)) = newest else { return Ok(false) };
-    let archived_timeline = u32::from_str_radix(&segment[..8], 16).unwrap_or(0);
-    if archived_timeline != timeline {
-        return Ok(archived_timeline > timeline);
-    }
-    let archived = fs::read(archive.join(name))?;
+    let segments = names.iter().filter_map(|name| {
+        Some((u32::from_str_radix(name.get(..8)?, 16).ok()?, place(name)?, name))
+    });
+    let Some((archived_timeline, ..)) = segments.clone().max() else { return Ok(false) };
+    let forks = match fs::read_to_string(own.join(format!("{timeline:08X}.history"))) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        history => places(&history?),
+    };
+    // A former primary may have archived WAL beyond the fork, which was never acknowledged.
+    let end = match forks.iter().find(|(left, _)| *left == archived_timeline) {
+        Some((_, fork)) => *fork,
+        None if archived_timeline == timeline => u64::MAX,
+        None => return Ok(true),
+    };
+    let Some((_, start, name)) = segments.filter(|it| it.1 < end).max() else { return Ok(true) };
+    let mut archived = fs::read(archive.join(name))?;
+    archived.truncate((end - start).min(SEGMENT_BYTES) as usize);
     let length = archived.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    match fs::read(own.join(segment)) {
+    match fs::read(own.join(segment_in_history(timeline, &forks, start))) {
         _ if start + length as u64 > position => Ok(true),
         Ok(own) => Ok(!own.starts_with(&archived[..length])),
         // The archive then has a gap, which begins a new log too.
@@ -484,5 +494,26 @@ mod tests {
         assert_eq!(names(dir.path()), ["log-300"]);
         assert_eq!(names(&log), ["base-500", "base-600", "wal"]);
         assert_eq!(names(&log.join("wal")), ["00000002.history", "000000020000000000000002"]);
+    }
+
+    #[test]
+    fn an_archive_on_an_earlier_timeline_must_match_up_to_the_fork() {
+        for (timeline, content, expected) in [
+            (1, "sha", false),
+            (1, "shared, then unacknowledged", false),
+            (1, "undone", true),
+            (2, "shared", true),
+            (3, "shared new", false),
+            (3, "shared old", true),
+            (4, "shared", true),
+        ] {
+            let [archive, own] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let (archive, own) = (archive.path(), own.path());
+            fs::write(own.join("00000003.history"), "1\t0/1000006\n").unwrap();
+            fs::write(own.join("000000030000000000000001"), "shared new").unwrap();
+            fs::write(archive.join(format!("{timeline:08X}{:016X}.partial", 1)), content).unwrap();
+            let found = has_diverged(archive, own, 3, SEGMENT_BYTES + 10).unwrap();
+            assert_eq!(found, expected, "{timeline} {content}");
+        }
     }
 }
