@@ -139,6 +139,11 @@ fn home<'a>(app: &'a AppRecord, hosts: &Hosts<'a>) -> Option<&'a str> {
     if shard.is_some() && primary.is_none() {
         return current;
     }
+    // A deployed app stays where it grew. Distances are measured pair by pair, and until then its
+    // primary and its majority can be anywhere.
+    let replicas = shard.into_iter().flat_map(|it| it.placement.staying());
+    let oldest = replicas.filter_map(|node| state.nodes.get(&node)).min_by_key(|node| node.joined);
+    let origin = oldest.filter(|_| current.is_none() && app.current.is_some()).map(|it| &*it.dc);
     let rank = |dc: &&str| {
         let is_here = |node: &NodeId| !state.is_away(*node, Some(dc));
         let members = || shard.into_iter().flat_map(|it| it.placement.staying().chain(it.witness));
@@ -146,9 +151,7 @@ fn home<'a>(app: &'a AppRecord, hosts: &Hosts<'a>) -> Option<&'a str> {
         let is_pinned = shard.and_then(|it| it.placement.primary).as_ref().is_some_and(is_here);
         let stays_in_region = current.is_some_and(|it| state.scheduling.regions.are_near(it, dc));
         let has_primary = primary.and_then(|node| dc_of(node, state)) == Some(dc);
-        // An election or a new store may have put the primary into a small data center.
-        let is_established = current.is_none() && app.current.is_some() && has_primary;
-        (is_pinned, stays_in_region, has_majority, is_established, hosts.cores(dc), has_primary)
+        (is_pinned, stays_in_region, origin == Some(dc), has_majority, hosts.cores(dc), has_primary)
     };
     hosts.by_dc.keys().copied().rev().filter(is_able).max_by_key(rank)
 }
