@@ -202,7 +202,11 @@ impl Site {
     fn begin(&mut self, action: Action) {
         let (node, role) = (self.pick(&[]), ROLES[self.random.random_range(0..ROLES.len())]);
         let shard = self.shards[self.random.random_range(0..self.shards.len())];
+        let only_clients_are_left = self.healthy.iter().all(|it| CLIENTS.contains(&it.as_str()));
         match action {
+            Action::Resize | Action::Wipe if only_clients_are_left => {
+                println!("  no node is left for {action:?}");
+            }
             Action::Pool => {
                 for role in BTreeSet::from(["db", role]) {
                     let nodes = self.random.random_range(3..=MIN_NODES);
