@@ -4,6 +4,7 @@
 # proxy, and latency. Rung always writes an access log, so nginx is measured with and without one.
 #
 #   scripts/bench/bench-lb.sh [seconds per run, default 5] [rounds, default 3]
+#   RUNG_BASELINE=DIR  also measures the build in DIR
 #
 # Figures of one machine say little; the ratios of one run say something. What
 # loses is shown like what wins.
@@ -108,6 +109,20 @@ for _ in $(seq 100); do
     sleep 0.1
 done
 "$dir/ctl" --data "$dir/n1" deploy "$dir/app" >&2
+baseline=''
+if [ -n "${RUNG_BASELINE:-}" ]; then
+    install -D -t "$dir/other" "$RUNG_BASELINE/rungd" "$RUNG_BASELINE/ctl"
+    sed "s/upstream.conf.pid/other.pid/; s/listen 127.0.0.1:$upstream reuseport;//; s/upstream.conf/other/g" \
+        "$dir/run/upstream.conf" >"$dir/run/other.conf"
+    sed -i 's/upstream.conf/other.conf/; s/app.conf/other-app.conf/g' "$dir/app/rung.toml"
+    start baseline "$dir/other/rungd" --data "$dir/n2" --name n2 --bind 127.0.49.2
+    for _ in $(seq 100); do
+        "$dir/other/ctl" --data "$dir/n2" status >/dev/null 2>&1 && break
+        sleep 0.1
+    done
+    "$dir/other/ctl" --data "$dir/n2" deploy "$dir/app" >&2
+    baseline=baseline:$pid_baseline:127.0.49.2:8080
+fi
 start nginx nginx -c "$dir/proxy.conf"
 start nginxlog nginx -c "$dir/proxy-log.conf"
 start haproxy haproxy -f "$dir/haproxy.cfg"
@@ -119,7 +134,7 @@ done
 # CPU time of a process and its children, in clock ticks. The child of rungd is the upstream.
 ticks() {
     local sum=0 stat process
-    for process in "$1" $([ "$1" = "$pid_rung" ] || pgrep -P "$1" || true); do
+    for process in "$1" $([ "$1" = "$pid_rung" ] || [ "$1" = "${pid_baseline:-}" ] || pgrep -P "$1" || true); do
         stat=$(sed 's/.*) //' "/proc/$process/stat")
         set -- $stat
         sum=$((sum + ${12} + ${13}))
@@ -146,7 +161,7 @@ median() { # file, column
     awk -v column="$2" '{ print $column }' "$1" | sort -n | awk '{ v[NR] = $1 } END { print v[int((NR + 1) / 2)] }'
 }
 
-proxies="rung:$pid_rung:$node:8080 nginx-with-log:$pid_nginxlog:127.0.0.1:18084
+proxies="rung:$pid_rung:$node:8080 $baseline nginx-with-log:$pid_nginxlog:127.0.0.1:18084
     nginx:$pid_nginx:127.0.0.1:18081 haproxy:$pid_haproxy:127.0.0.1:18082"
 for path in /small /large; do
     [ $path = /small ] && echo "body of 100 bytes" || echo "body of 1 MiB"

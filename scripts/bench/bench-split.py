@@ -45,7 +45,12 @@ def measure(binaries: Path, mib: int, seconds: int, rate: float | None) -> float
             with load.phase("  after"):
                 time.sleep(seconds)
         with psycopg.connect(rung.ctl("db", "url", "site").strip()) as db:
-            [(rows, size)] = db.execute("SELECT count(*), sum(4 + length(body)) FROM items")
+            # One statement can read at most 256 MiB from other shards.
+            [(rows, last)] = db.execute("SELECT count(*), max(id) FROM items")
+            query = "SELECT sum(4 + length(body)) FROM items WHERE id >= %s AND id < %s"
+            step = 32 * ROWS_PER_MIB
+            parts = (db.execute(query, (at, at + step)) for at in range(0, last + 1, step))
+            size = sum(part or 0 for [(part,)] in parts)
         files = sorted(it.stat().st_size for it in rung.nodes[0].data.rglob("pages-*.db"))[-2:]
         sizes = " and ".join(str(it >> 20) for it in files)
         print(f"  files of {sizes} MiB, {sum(files) / size:.2f} times their rows")
