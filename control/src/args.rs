@@ -313,6 +313,9 @@ pub enum Command {
         /// Release to roll back to [default: the one that the current release replaced]
         #[arg(long, value_name = "RELEASE")]
         to: Option<u32>,
+        /// Also roll back the image of a Compose service that has a volume
+        #[arg(long)]
+        accept_data_loss: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -460,7 +463,7 @@ pub enum Command {
         ctl scale lb 2"
     )]
     Scale {
-        /// A role, workers, APP/WORKER, or replicas
+        /// A role, workers, APP/WORKER, APP/SERVICE, or replicas
         #[arg(value_name = "WHAT")]
         what: Scaled,
         /// A count, or for processes an autoscaling range such as 0..50

@@ -99,9 +99,9 @@ pub async fn run_with(
         Command::Events { watch, since } => streams::events(screen, &client()?, watch, since).await,
         Command::Logs(arguments) => logs::run(screen, &client()?, &arguments).await,
         Command::Init(arguments) => init::run(screen, &arguments),
-        Command::Deploy(arguments) => deploy::run(screen, &client()?, arguments).await,
-        Command::Rollback { app, to, options } => {
-            let change = Change::Rollback { app: app.clone(), release: to };
+        Command::Deploy(arguments) => deploy::run(screen, client, arguments).await,
+        Command::Rollback { app, to, accept_data_loss, options } => {
+            let change = Change::Rollback { app: app.clone(), release: to, accept_data_loss };
             let client = client()?;
             crate::unsaved::warn(screen, &client, &app).await;
             supersede::run(screen, &client, &app, mutation::request(change), &options).await

@@ -61,6 +61,9 @@ install_tools() {
     have xz || missing+=(xz-utils)
     have jq || missing+=(jq)
     have zstd || missing+=(zstd)
+    # Containers are compared with Podman's.
+    { have podman && have runc && [ -x /usr/lib/podman/netavark ]; } || missing+=(podman runc netavark)
+    # For the containers of 0.5.0.
     have pasta || missing+=(passt)
     have busybox || missing+=(busybox-static)
     # An S3 client, and the reference implementation of the backups' encryption.

@@ -36,7 +36,7 @@ SAMPLE_SECONDS = 0.5
 # Only the order depends on this: these jobs take longest, so they start first.
 SLOWEST = re.compile(
     r"actors::|test copies|test db|upgrades::|wagtail|autoscaling|was_paused|under_load|cluster shard|runs::failover"
-    r"|storage_faults::"
+    r"|storage_faults::|containers compose"
 )
 # These jobs saturate the CPUs on purpose or count heartbeats, so nothing runs beside them.
 EXCLUSIVE = re.compile(
@@ -52,13 +52,15 @@ FAILOVERS = re.compile(
 LARGE_SUITES = re.compile(r" test (copies|db|amqp)$|rung_bundle scripts")
 # Every CI run checks these promises to users, before its slice of the other cluster tests.
 PROMISES = re.compile(
-    r"quick start|how-to|compose::|released_data::|upgrades::the_latest_release_|db_reads::"
+    r"quick start|how-to|containers (compose|network)|released_data::|upgrades::the_latest_release_|db_reads::"
 )
 # These need tools that only `long` installs, or take longer than the whole slice.
 ONLY_LONG = re.compile(
     r"mediawiki::|pretix::|unleash::|db_upgrade::|redis_jobs::|django_rails_and_laravel|capacity::"
     r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus"
 )
+# These get a network namespace, because a node with containers changes the firewall.
+HAS_CONTAINERS = re.compile(r"cluster images::|web test processes")
 # These ignored tests are measurements or child processes. The others belong to `long`.
 NOT_TESTS = ["five_hundred_nodes_converge", "measure_starts_and_restarts", "child_that_writes"]
 WITH_LONG_TESTS = ["--include-ignored", *(f"--skip={name}" for name in NOT_TESTS)]
@@ -246,6 +248,14 @@ def differential_jobs(python: str, environment: dict[str, str]) -> list[Job]:
     return jobs
 
 
+def container_jobs(python: str, environment: dict[str, str]) -> list[Job]:
+    variables = environment | {"PYTHONPATH": str(ROOT / "scripts/bench")}
+    return [
+        Job(f"cluster containers {part}", [python, "tests/containers/main.py", part], ROOT, variables)
+        for part in ("compose", "network", "podman", "upgrade")
+    ]
+
+
 def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     clusters: list[Job] = []
     units: list[Job] = []
@@ -283,12 +293,16 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
         Job("cluster isolation", isolation, ROOT, with_binaries),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
         *differential_jobs(python, with_binaries),
+        *container_jobs(python, with_binaries),
     ]
     # Programs that compute are spread evenly between the clusters, which mostly wait.
     units.sort(key=lambda job: job.name)
     groups = (others, clusters, units)
     places = {job.name: index / len(jobs) for jobs in groups for index, job in enumerate(jobs)}
     jobs = others + clusters + units
+    for job in jobs:
+        if HAS_CONTAINERS.search(job.name) and os.geteuid() == 0:
+            job.command = ["unshare", "--net", "sh", "-c", 'ip link set lo up; exec "$@"', "sh", *job.command]
     jobs.sort(key=lambda job: (not job.is_exclusive, not SLOWEST.search(job.name), places[job.name]))
     return jobs
 

@@ -14,7 +14,7 @@ suite=${DEBIAN_SUITE:-$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)}
 mirror=${DEBIAN_MIRROR:-$(apt-get indextargets --format "\$(REPO_URI)" 'Label: Debian' "Codename: $suite" | sed -n 1p)}
 
 system=(linux-image-cloud-amd64 systemd-sysv systemd-resolved libpam-systemd dbus udev e2fsprogs
-    openssh-server iproute2 procps ufw)
+    openssh-server iproute2 procps ufw apparmor)
 neighbors=(nginx-light postgresql redis-server)
 clients=(python3-pika python3-redis)
 # What apt would download with the package: the first alternative of each relation.

@@ -22,6 +22,7 @@ TOOLS = {
     "qemu-system-x86_64": "qemu-system-x86", "qemu-img": "qemu-utils", "ip": "iproute2",
     "debootstrap": "debootstrap", "mke2fs": "e2fsprogs", "ssh": "openssh-client",
     "dpkg-shlibdeps": "dpkg-dev", "pebble": "pebble", "openssl": "openssl", "curl": "curl",
+    "busybox": "busybox-static", "dnsmasq": "dnsmasq-base",
 }
 
 

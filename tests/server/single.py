@@ -5,6 +5,7 @@ import functools
 import re
 from urllib.parse import urlsplit
 
+import container
 import package
 from machines import DATA, Failure, check, wait_for
 from workload import ALL_STORES, POSTGRES, App, load, verify, wait_for_writes
@@ -214,6 +215,7 @@ def upgrade(server, old_deb, new_deb):
 PARTS = {
     "package": package.test,
     "ports": taken_ports,
+    "container": container.test,
     "sandbox": sandbox,
     "threads": thread_leak,
     "memory": greedy_neighbors,

@@ -1,13 +1,13 @@
 //! What a Dockerfile declares about running its image. Base images are not consulted.
 
-use crate::interpolate::{Variables, interpolate};
-use crate::select::PRODUCTION;
+use crate::interpolate::{Unset, Variables, interpolate};
 use crate::text::{groups, is, join};
 
 const MAX_INSTRUCTIONS: usize = 2000;
 const MAX_STAGES: usize = 64;
 const MAX_ENTRIES: usize = 256;
 
+pub const PRODUCTION: &str = r"(^|[/._-])(prod|production)($|[/._-])|[._-]deploy\.";
 /// The start of a server that reloads code or shows debugging pages.
 pub const DEVELOPMENT_SERVER: &str = r"\b(runserver(_plus)?|nodemon|ts-node-dev|webpack-dev-server|watchmedo|debugpy|flask (--\S+ \S+ )?run|(ng|artisan|vue-cli-service) serve|(npm|yarn|pnpm|bun)( run)? (start:)?(dev|watch)|(next|nuxt|astro|fastapi|vite) dev|(cargo|dotnet|tsx) watch|bin/dev)\b| --(reload|watch|debug)( |$)";
 
@@ -26,9 +26,9 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Reads the stage `target`. By default that is the last one, or one named for production.
-    pub fn read(text: &str, target: &str, arguments: &Variables) -> Option<Self> {
-        let (mut stages, mut defaults) = (Vec::<Self>::new(), arguments.clone());
+    /// Reads the last stage, or one named for production.
+    pub fn read(text: &str) -> Option<Self> {
+        let (mut stages, mut defaults) = (Vec::<Self>::new(), Variables::new());
         let mut inherits_command = true;
         for line in instructions(text) {
             let Some([keyword, rest]) = groups(r"^\s*(\w+)\s+(?:--\S+\s+)*(.*)", &line) else {
@@ -38,14 +38,16 @@ impl Stage {
             known.extend(stages.last().map(|it| it.env.clone()).unwrap_or_default());
             let list = serde_json::from_str::<Vec<String>>(rest).ok();
             let words = list.clone().or_else(|| shlex::split(rest)).into_iter().flatten();
-            let words: Vec<_> =
-                words.take(MAX_ENTRIES).map(|it| interpolate(&it, &known).unwrap_or(it)).collect();
+            let words: Vec<_> = words
+                .take(MAX_ENTRIES)
+                .map(|it| interpolate(&it, &known, &mut Unset::new()).unwrap_or(it))
+                .collect();
             let pairs = words.iter().filter_map(|it| it.split_once('='));
             let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let argv = list.unwrap_or_else(|| ["/bin/sh", "-c", rest].map(String::from).into());
             match (keyword.to_uppercase().as_str(), stages.last_mut(), &words[..]) {
                 ("ARG" | "ENV", ..) if known.len() > MAX_ENTRIES => {}
-                ("ARG", ..) => defaults.extend(pairs.filter(|it| !arguments.contains_key(&it.0))),
+                ("ARG", ..) => defaults.extend(pairs),
                 ("FROM", _, [base, alias @ ..]) => {
                     let parent =
                         stages.iter().find(|it| it.name.eq_ignore_ascii_case(base)).cloned();
@@ -64,9 +66,9 @@ impl Stage {
                 ("COPY" | "ADD", Some(stage), [from, to]) if join("", from).is_empty() => {
                     stage.source_directory = Some(join("/", &join(&stage.workdir, to)));
                 }
-                ("EXPOSE", Some(stage), _) => {
-                    stage.ports.extend(words.iter().filter_map(|it| port(it)))
-                }
+                ("EXPOSE", Some(stage), _) => stage.ports.extend(
+                    words.iter().filter_map(|it| it.trim_end_matches("/tcp").parse::<u16>().ok()),
+                ),
                 ("VOLUME", Some(stage), _) => {
                     stage.volumes.extend(words.iter().map(|it| join("/", it)))
                 }
@@ -77,9 +79,6 @@ impl Stage {
                 }
                 _ => {}
             }
-        }
-        if !target.is_empty() {
-            return stages.into_iter().find(|it| it.name.eq_ignore_ascii_case(target));
         }
         let last = stages.pop()?;
         let is_for_work = is("^(dev|test|lint)", &last.name) || !last.is_for_production();
@@ -98,11 +97,6 @@ impl Stage {
             || is(r"^(/bin/)?(ba)?sh$", &line)
             || line.is_empty() && is(bare, &self.base))
     }
-}
-
-/// The container's TCP port in `[[ADDRESS:]PUBLISHED:]PORT[/PROTOCOL]`.
-pub fn port(text: &str) -> Option<u16> {
-    text.rsplit(':').next()?.trim_end_matches("/tcp").parse().ok()
 }
 
 /// Joins continued lines, and drops comments and here-documents.

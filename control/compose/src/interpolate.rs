@@ -1,63 +1,87 @@
 //! `${NAME:-default}`, and Compose's dialect of `.env` files, which expands it too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::text::{groups, reference};
-use crate::{Error, invalid};
+use crate::error::{Error, invalid};
+use crate::text::groups;
 
 const MAX_VALUE_BYTES: usize = 64 * 1024;
 const MAX_VARIABLES: usize = 1024;
 const MAX_DEPTH: usize = 16;
-const MALFORMED: &str = "a ${...} is malformed or too long; write $$ for a dollar sign";
 
 pub type Variables = BTreeMap<String, String>;
 
-/// An unset variable without a default becomes a [`reference`].
-pub fn interpolate(mut text: &str, variables: &Variables) -> Result<String, &'static str> {
-    expand(&mut text, variables, 0).ok_or(MALFORMED)
+/// The variables that were replaced by nothing.
+pub type Unset = BTreeSet<String>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    #[error("a ${{...}} is malformed or too long; write $$ for a dollar sign")]
+    Malformed,
+    #[error("the variable {0} is required, so set it in .env: {1}")]
+    Required(String, String),
 }
 
-/// Consumes all of `rest`, or within braces up to the closing one.
-fn expand(rest: &mut &str, variables: &Variables, depth: usize) -> Option<String> {
+pub fn interpolate(
+    mut text: &str,
+    variables: &Variables,
+    unset: &mut Unset,
+) -> Result<String, Problem> {
+    expand(&mut text, variables, Some(unset), 0)
+}
+
+/// Consumes all of `rest`, or within braces up to the closing one. `unset` is absent if the result
+/// is not used.
+fn expand(
+    rest: &mut &str,
+    variables: &Variables,
+    mut unset: Option<&mut Unset>,
+    depth: usize,
+) -> Result<String, Problem> {
     let (mut out, mut braces) = (String::new(), 0);
     while let Some(first) = rest.chars().next() {
         *rest = &rest[first.len_utf8()..];
         braces += i32::from(first == '{') - i32::from(first == '}');
         if depth > MAX_DEPTH || out.len() > MAX_VALUE_BYTES {
-            return None;
+            return Err(Problem::Malformed);
         } else if depth > 0 && braces < 0 {
-            return Some(out);
+            return Ok(out);
         } else if first != '$' {
             out.push(first);
-        } else if let Some([name]) = groups(r"^([a-z_]\w*)", rest) {
-            out += &variables.get(name).cloned().unwrap_or_else(|| reference(name));
-            *rest = &rest[name.len()..];
-        } else if rest.starts_with('{') {
-            let [name, operator] = groups(r"^\{([a-z_]\w*)(?:\}|(:?[-+?]))", rest)?;
-            *rest = &rest[1 + name.len() + operator.len()..];
-            let word = expand(rest, variables, depth + 1)?;
-            let value = variables.get(name).filter(|it| !(operator.len() == 2 && it.is_empty()));
-            match (operator.chars().last(), value) {
-                (Some('+'), Some(_)) | (Some('-'), None) => out += &word,
-                (Some('+'), None) => {}
-                (_, Some(value)) => out += value,
-                (_, None) => out += &reference(name),
+        } else if let Some([whole, bare, braced]) = groups(r"^(([a-z_]\w*)|\{([a-z_]\w*)\})", rest)
+        {
+            let name = bare.max(braced);
+            match (variables.get(name), &mut unset) {
+                (Some(value), _) => out += value,
+                (None, unset) => unset.iter_mut().for_each(|it| it.extend([name.to_owned()])),
             }
+            *rest = &rest[whole.len()..];
+        } else if rest.starts_with('{') {
+            let [name, colon, operator] =
+                groups(r"^\{([a-z_]\w*)(:?)([-+?])", rest).ok_or(Problem::Malformed)?;
+            *rest = &rest[2 + name.len() + colon.len()..];
+            let value = variables.get(name).filter(|it| colon.is_empty() || !it.is_empty());
+            let is_used = (operator == "+") == value.is_some();
+            let word =
+                expand(rest, variables, unset.as_deref_mut().filter(|_| is_used), depth + 1)?;
+            if operator == "?" && is_used && unset.is_some() {
+                return Err(Problem::Required(name.to_owned(), word));
+            }
+            out += if is_used { &word } else { value.map_or("", String::as_str) };
         } else {
             out.push('$');
             *rest = rest.strip_prefix('$').unwrap_or(rest);
         }
     }
-    (depth == 0).then_some(out)
+    (depth == 0).then_some(out).ok_or(Problem::Malformed)
 }
 
-/// Parses a file of variables. `outer` takes precedence in expansions. A variable for which `hide`
-/// holds becomes a reference to itself.
+/// Parses a file of variables. `outer` takes precedence in expansions.
 pub fn env_file(
     path: &str,
     text: &str,
     outer: &Variables,
-    hide: fn(&str, &str) -> bool,
+    unset: &mut Unset,
 ) -> Result<Variables, Error> {
     let entry = r#"^(#.*|(?:export +)?([\w.-]+)[ \t]*(?:([=:])[ \t]*(?:'((?:\\'|[^'])*)'.*|"((?s:\\.|[^"\\])*)".*|([^'"\s].*))?)?)(?:\n|$)"#;
     let (mut own, mut known, mut rest) = (Variables::new(), outer.clone(), text.trim_start());
@@ -73,10 +97,10 @@ pub fn env_file(
         let unescape = |it: &str| escapes.iter().fold(it.to_owned(), |it, e| it.replace(e.0, e.1));
         let written = double.split(r"\\").map(unescape).collect::<Vec<_>>().join("\\")
             + plain.split(" #").next().unwrap_or_default().trim_end();
-        let value = single.replace(r"\'", "'") + &interpolate(&written, &known).map_err(error)?;
+        let value = single.replace(r"\'", "'")
+            + &interpolate(&written, &known, unset).map_err(|it| error(&it.to_string()))?;
         if let Some(value) = if equals.is_empty() { outer.get(name).cloned() } else { Some(value) }
         {
-            let value = if hide(name, &value) { reference(name) } else { value };
             known.insert(name.to_owned(), outer.get(name).unwrap_or(&value).clone());
             own.insert(name.to_owned(), value);
         }

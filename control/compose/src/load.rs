@@ -3,84 +3,115 @@
 use rung_bundle::build::Source;
 use serde_json::{Map, Value, json};
 
-use crate::interpolate::{Variables, env_file, interpolate};
-use crate::text::{MARK, entries, is, items, join, split, string, strings};
-use crate::variables::{DOMAIN_NAMES, is_secret};
-use crate::{Error, Options, Translation, invalid, yaml};
+use crate::error::{Error, Findings, invalid};
+use crate::forms::normalize;
+use crate::interpolate::{Unset, Variables, env_file};
+use crate::settings::Settings;
+use crate::spec::{Document, Service, effective};
+use crate::text::{entries, is, items, join, split, string, strings};
+use crate::yaml;
 
 const MAX_SERVICES: usize = 64;
 /// These bound `include` and `extends`, which may form cycles.
 const MAX_READS: usize = 256;
 const MAX_DEPTH: usize = 16;
 
+/// What Compose reads.
+pub struct Input<'a> {
+    pub source: &'a dyn Source,
+    /// The absolute path of the source.
+    pub folder: String,
+    /// These take precedence over `.env`.
+    pub shell: Variables,
+    /// The content of `--env-file`, which replaces `.env`.
+    pub env_file: Option<String>,
+}
+
+impl Input<'_> {
+    pub(crate) fn variables(&self, directory: &str) -> Result<Variables, Error> {
+        let (path, text) = match (&self.env_file, join(directory, ".env")) {
+            (Some(text), _) => ("--env-file".to_owned(), text.clone()),
+            (None, path) => (path.clone(), self.source.text(&path)?.unwrap_or_default()),
+        };
+        let mut shell = self.shell.clone();
+        shell.insert("PWD".to_owned(), self.folder.clone());
+        Ok(env_file(&path, &text, &shell, &mut Unset::new())?.into_iter().chain(shell).collect())
+    }
+}
+
+/// The active services. Paths are relative to the source, `volumes` is keyed by target, and
+/// `environment` and the `content` of secrets are complete.
+pub struct Project {
+    pub name: String,
+    pub document: Document,
+}
+
 struct Loader<'a> {
     source: &'a dyn Source,
     variables: Variables,
+    unset: Unset,
     reads: usize,
 }
 
-/// Returns the active services of `out.files`. Short forms are expanded, `volumes` is keyed by
-/// target, and paths are relative to the repository. Secrets in `.env` are not interpolated.
-///
-/// # Errors
-/// When a file is missing or malformed.
-pub fn load(
-    source: &dyn Source,
-    options: &Options,
-    out: &mut Translation,
-) -> Result<Map<String, Value>, Error> {
-    let Some(first) = out.files.first().cloned() else { return Ok(Map::new()) };
-    let mut variables = Variables::from([("PWD".to_owned(), ".".to_owned())]);
-    variables.extend(DOMAIN_NAMES.map(|name| (name.to_owned(), options.domain.clone())));
-    let mut loader = Loader { source, variables, reads: 0 };
-    loader.read_defaults(split(&first).0)?;
-    let mut document = loader.project(&out.files, 0)?;
-    remove_tags(&mut document);
-    if entries(&document["services"]).count() > MAX_SERVICES {
-        return Err(invalid(&first, format!("there are more than {MAX_SERVICES} services")));
-    }
-    for (name, _) in entries(&document["volumes"])
-        .filter(|it| !it.1["driver_opts"].is_null() || it.1["external"] == "true")
-    {
-        out.note(name, "`external` and `driver_opts` are not honored, so this volume starts empty");
-    }
-    let mut services = Map::new();
-    for (name, service) in entries(&document["services"]) {
-        let (mut service, profiles) = (service.clone(), strings(&service["profiles"]));
-        if !profiles.is_empty() && !profiles.iter().any(|it| options.profiles.contains(it)) {
-            out.services.insert(name.clone(), format!("skipped without --profile {}", profiles[0]));
-            continue;
+pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Result<Project, Error> {
+    let first = settings.files.first().ok_or_else(|| invalid("[compose]", "`files` is empty"))?;
+    let (source, directory) = (input.source, split(first).0);
+    let mut loader =
+        Loader { source, variables: input.variables(directory)?, unset: Unset::new(), reads: 0 };
+    let name = loader.name(&settings.files, &join(&input.folder, directory))?;
+    let mut merged = loader.project(&settings.files, 0)?;
+    remove_tags(&mut merged);
+    let services = merged.as_object_mut().and_then(|all| {
+        all.retain(|_, value| !value.is_null());
+        all.remove("services")
+    });
+    let mut document: Document = serde_json::from_value(merged).map_err(|it| invalid(first, it))?;
+    let listed = loader.variables.get("COMPOSE_PROFILES").cloned().unwrap_or_default();
+    let profiles = if settings.profiles.is_empty() { listed } else { settings.profiles.join(",") };
+    for (name, keys) in entries(&services.unwrap_or_default()) {
+        let mut service: Service =
+            serde_json::from_value(keys.clone()).map_err(|it| invalid(name, it))?;
+        let is_active =
+            |it: &String| profiles.split(',').any(|active| [it, "*"].contains(&active.trim()));
+        if service.profiles.is_empty() || service.profiles.iter().any(is_active) {
+            loader.complete(&mut service, directory, &input.folder)?;
+            document.services.insert(name.clone(), service);
         }
-        if service["build"].is_object() && service["build"]["context"].is_null() {
-            service["build"]["context"] = split(&first).0.into();
-        }
-        for config in items(&service["configs"].take()) {
-            let key = config.as_str().unwrap_or(string(&config["source"]));
-            let target = join("/", config["target"].as_str().unwrap_or(key));
-            match document["configs"][key]["file"].as_str() {
-                Some(file) => merge(
-                    &mut service["volumes"],
-                    json!({ target: { "path": file, "read_only": true } }),
-                ),
-                None => {
-                    out.note(name, format!("the config {key} is not honored; put it in a file"))
-                }
-            }
-        }
-        service["environment"] = loader.environment(name, &service, out)?;
-        services.insert(name.clone(), service);
     }
-    Ok(services)
+    if !(1..=MAX_SERVICES).contains(&document.services.len()) {
+        return Err(invalid(first, format!("a project needs 1 to {MAX_SERVICES} active services")));
+    }
+    for it in document.secrets.values_mut().chain(document.configs.values_mut()) {
+        let file =
+            it.file.as_ref().and_then(|path| String::from_utf8(source.read(path).ok()??).ok());
+        let variable = it.environment.as_ref().and_then(|name| loader.variables.get(name).cloned());
+        it.content = it.content.take().or(file).or(variable);
+    }
+    for key in effective(&document.unknown, "include name version") {
+        findings.refuse("compose", key, "this key is not supported");
+    }
+    loader
+        .unset
+        .iter()
+        .for_each(|name| findings.warn(name, "it is not set, and becomes an empty string"));
+    Ok(Project { name, document })
 }
 
 impl Loader<'_> {
-    fn read_defaults(&mut self, directory: &str) -> Result<(), Error> {
-        let path = join(directory, ".env");
-        let text = self.source.text(&path)?.unwrap_or_default();
-        for (name, value) in env_file(&path, &text, &self.variables, is_secret)? {
-            self.variables.entry(name).or_insert(value);
+    /// Determines `COMPOSE_PROJECT_NAME`, which the files can both set and use.
+    fn name(&mut self, files: &[String], directory: &str) -> Result<String, Error> {
+        let (key, mut name) = ("COMPOSE_PROJECT_NAME".to_owned(), split(directory).1.to_owned());
+        let given = self.variables.get(&key).cloned();
+        self.variables.entry(key.clone()).or_insert(name.clone());
+        for path in files {
+            name = self.read(path, 0)?["name"].as_str().map_or(name, str::to_owned);
         }
-        Ok(())
+        name = given
+            .unwrap_or(name)
+            .to_lowercase()
+            .replace(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it), "");
+        self.variables.insert(key, name.clone());
+        Ok(name)
     }
 
     fn read(&mut self, path: &str, depth: usize) -> Result<Value, Error> {
@@ -89,7 +120,7 @@ impl Loader<'_> {
             return Err(invalid(path, "`extends` or `include` is circular or too deep"));
         }
         let text = self.source.text(path)?.ok_or_else(|| invalid(path, "there is no such file"))?;
-        yaml::parse(path, &text, &self.variables)
+        yaml::parse(path, &text, &self.variables, &mut self.unset)
     }
 
     fn project(&mut self, files: &[String], depth: usize) -> Result<Value, Error> {
@@ -103,7 +134,10 @@ impl Loader<'_> {
                     return Err(invalid(path, "only `path` is supported in `include`"));
                 }
                 let outer = self.variables.clone();
-                self.read_defaults(split(&paths[0]).0)?;
+                let defaults = join(split(&paths[0]).0, ".env");
+                let text = self.source.text(&defaults)?.unwrap_or_default();
+                self.variables = env_file(&defaults, &text, &outer, &mut self.unset)?;
+                self.variables.extend(outer.clone());
                 merge(&mut all, self.project(&paths, depth + 1)?);
                 self.variables = outer;
             }
@@ -113,9 +147,11 @@ impl Loader<'_> {
                     .insert(name.clone(), self.service(&document, name, path, directory, depth)?);
             }
             document["services"] = services.into();
-            let configs = document["configs"].as_object_mut().into_iter().flatten();
-            for file in configs.filter_map(|it| it.1.get_mut("file")) {
-                *file = join(directory, string(file)).into();
+            for key in ["configs", "secrets"] {
+                let all = document[key].as_object_mut().into_iter().flatten();
+                for file in all.filter_map(|it| it.1.get_mut("file")) {
+                    *file = join(directory, string(file)).into();
+                }
             }
             merge(&mut all, document);
         }
@@ -133,7 +169,9 @@ impl Loader<'_> {
         let raw = document["services"].get(name).filter(|it| it.is_object() || it.is_null());
         let raw = raw.ok_or_else(|| invalid(path, format!("{name} is not a service")))?;
         let (mut own, mut base) = (json!({}), json!({}));
-        for (key, value) in entries(raw) {
+        for (key, value) in
+            entries(raw).filter(|it| !it.1.is_null() || is("^(!|command$|entrypoint$)", it.0))
+        {
             let malformed = || invalid(path, format!("`{key}` of {name} is malformed"));
             own[key] = normalize(key, value, directory).ok_or_else(malformed)?;
         }
@@ -148,81 +186,50 @@ impl Loader<'_> {
         Ok(base)
     }
 
-    fn environment(
-        &self,
-        name: &str,
-        service: &Value,
-        out: &mut Translation,
-    ) -> Result<Value, Error> {
-        let mut all = Variables::new();
-        for file in items(&service["env_file"]) {
-            let mut path = string(&file["path"]).to_owned();
-            if !self.source.has(&path) && file["required"] != "false" {
-                out.note(name, format!("{path} is missing. Pass its variables with --env-file"));
-                let examples = ["example", "sample", "template"].map(|it| format!("{path}.{it}"));
-                path = examples.into_iter().find(|it| self.source.has(it)).unwrap_or(path);
+    fn complete(
+        &mut self,
+        service: &mut Service,
+        directory: &str,
+        folder: &str,
+    ) -> Result<(), Error> {
+        let mut from_files = Variables::new();
+        for file in &service.env_file {
+            let text = self
+                .source
+                .text(&file.path)?
+                .or(file.required.filter(|it| !it.0).map(|_| String::new()));
+            let text = text.ok_or_else(|| {
+                invalid(&file.path, "`env_file` names it, but there is no such file")
+            })?;
+            if file.format.as_deref() == Some("raw") {
+                let lines = text.lines().map(str::trim_start).filter(|it| !it.starts_with('#'));
+                from_files.extend(
+                    lines.filter_map(|it| it.split_once('=')).map(|it| (it.0.into(), it.1.into())),
+                );
+            } else {
+                let known = from_files.clone().into_iter().chain(self.variables.clone()).collect();
+                from_files.extend(env_file(&file.path, &text, &known, &mut self.unset)?);
             }
-            let text = self.source.text(&path)?.unwrap_or_default();
-            let known = all.clone().into_iter().chain(self.variables.clone()).collect();
-            all.extend(env_file(&path, &text, &known, |_, _| false)?);
         }
-        for (key, value) in entries(&service["environment"]) {
-            let inherited = || interpolate(&format!("${key}"), &self.variables).unwrap_or_default();
-            all.insert(key.clone(), value.as_str().map_or_else(inherited, str::to_owned));
+        let arguments = service.build.iter_mut().flat_map(|it| &mut it.args);
+        for (name, value) in
+            service.environment.iter_mut().chain(arguments).filter(|it| it.1.is_none())
+        {
+            *value = self.variables.get(name).cloned();
         }
-        Ok(json!(all))
+        for (name, value) in from_files {
+            service.environment.entry(name).or_insert(Some(value));
+        }
+        if let Some(build) = service.build.as_mut().filter(|it| it.context.is_empty()) {
+            build.context = format!("./{directory}");
+        }
+        for mount in service.volumes.values_mut().filter(|it| it.source.starts_with('/')) {
+            if let Ok(inside) = std::path::Path::new(&mount.source).strip_prefix(folder) {
+                mount.source = inside.display().to_string();
+            }
+        }
+        Ok(())
     }
-}
-
-/// The long form of a key of a service, or `None` if it is malformed.
-fn normalize(key: &str, value: &Value, directory: &str) -> Option<Value> {
-    let list = items(value).iter();
-    Some(match (key, value) {
-        ("environment" | "labels" | "args" | "depends_on" | "networks", Value::Array(_)) => {
-            let pair = |it: &str| match it.split_once('=') {
-                Some((name, value)) => (name.to_owned(), Value::from(value)),
-                None => (it.to_owned(), Value::Null),
-            };
-            list.map(|it| it.as_str().map(pair)).collect::<Option<Value>>()?
-        }
-        ("environment" | "depends_on", Value::String(_)) | ("build", Value::Array(_)) => {
-            return None;
-        }
-        ("command" | "entrypoint", Value::String(line)) => shlex::split(line)?.into(),
-        ("test", Value::String(line)) => json!(["CMD-SHELL", line]),
-        ("context", Value::String(path)) if !path.contains(':') => join(directory, path).into(),
-        ("build", Value::String(_)) => {
-            json!({ "context": normalize("context", value, directory)? })
-        }
-        ("build" | "healthcheck", Value::Object(keys)) => {
-            let keys = keys.iter().map(|(key, it)| Some((key, normalize(key, it, directory)?)));
-            keys.collect::<Option<Value>>()?
-        }
-        ("env_file", _) => {
-            let path = |it: &Value| join(directory, string(it.get("path").unwrap_or(it)));
-            list.map(|it| json!({ "path": path(it), "required": it["required"] })).collect()
-        }
-        ("volumes", _) => list
-            .filter(|it| it["type"] != "tmpfs")
-            .map(|it| mount(it, directory))
-            .collect::<Option<Value>>()?,
-        _ => value.clone(),
-    })
-}
-
-/// A mount has either the `path` of a bind mount or the `name` of a volume.
-fn mount(value: &Value, directory: &str) -> Option<(String, Value)> {
-    let (source, target, read_only) = match string(value).split(':').collect::<Vec<_>>()[..] {
-        [""] => (string(&value["source"]), value["target"].as_str()?, value["read_only"] == "true"),
-        [target] => ("", target, false),
-        [source, target] => (source, target, false),
-        [source, target, mode] => (source, target, is(r"\bro\b", mode)),
-        _ => return None,
-    };
-    let is_bind = source.starts_with(['.', '/', '~', MARK]) || value["type"] == "bind";
-    let path = is_bind.then(|| join(if source.starts_with('~') { "" } else { directory }, source));
-    let name = (!is_bind).then_some(source);
-    Some((join("/", target), json!({ "path": path, "name": name, "read_only": read_only })))
 }
 
 fn merge(base: &mut Value, new: Value) {
@@ -230,7 +237,9 @@ fn merge(base: &mut Value, new: Value) {
         (Value::Object(base), Value::Object(new)) => {
             base.retain(|key, _| !new.contains_key(&format!("!{key}")));
             for (key, value) in new {
-                if ["command", "entrypoint", "test"].contains(&key.as_str()) {
+                if ["command", "entrypoint", "test"].contains(&key.as_str()) && !value.is_object()
+                    || key.starts_with('/')
+                {
                     base.remove(&key);
                 }
                 merge(base.entry(key).or_insert(Value::Null), value);

@@ -1,148 +1,184 @@
-//! Sorts mounts into data, configuration, source, and what a cluster cannot provide.
-
-use std::collections::BTreeSet;
+//! A service's volumes, bind mounts, secrets and configs.
 
 use rung_bundle::build::Source;
-use serde_json::Value;
-use toml::Table;
+use rung_bundle::manifest::project::{Mount, MountSource, STAGING};
 
-use crate::Translation;
-use crate::layout::{App, Layout};
+use crate::error::{Error, Findings, invalid};
+use crate::load::Project;
 use crate::service::Service;
-use crate::text::{entries, groups, is, is_within, join, string};
+use crate::settings::{PathForm, Settings};
+use crate::spec::{self, Grant, Resource, effective};
+use crate::text::{is, is_within, join};
 
-const OUTSIDE: &str = r"^(/|~|\.\.(/|$))";
-const MAX_CONFIGURATION_BYTES: usize = 64 * 1024;
+/// Larger secrets and configs are uploaded like mounted files, and are not encrypted.
+const MAX_TEXT_BYTES: usize = 32 << 10;
 
-fn has_code(source: &dyn Source, path: &str) -> bool {
-    let code = r"\.(py|rb|php|[jt]sx?|go|rs|java|exs?|vue|html)$|^(package\.json|Gemfile)$";
-    source.list(path).iter().any(|it| is(code, it))
+pub struct Mounter<'a> {
+    pub source: &'a dyn Source,
+    pub project: &'a Project,
+    pub settings: &'a Settings,
+    pub name: &'a str,
+    pub service: &'a mut Service,
+    pub findings: &'a mut Findings,
 }
 
-pub fn is_source(source: &dyn Source, service: &Service, mount: &Value) -> bool {
-    let Some(path) = mount["path"].as_str().filter(|it| !is(OUTSIDE, it)) else { return false };
-    let context = service.origin("context");
-    path.is_empty()
-        || service.stage.is_some()
-            && (is_within(context, path)
-                || is("(^|/)src$", path)
-                || has_code(source, path) && !is_data(path))
-}
-
-/// Such directories often hold an `index.php` or a generated settings file.
-fn is_data(path: &str) -> bool {
-    is("data|upload|media|storage|files|plugins|config|content", path)
-}
-
-pub fn configuration(source: &dyn Source, service: &Service) -> String {
-    let mounts = entries(&service.keys["volumes"]).filter(|it| !is_source(source, service, it.1));
-    let paths = mounts.filter_map(|it| it.1["path"].as_str()).filter(|it| !is(OUTSIDE, it));
-    let files = paths.flat_map(|path| {
-        source.list(path).into_iter().chain([String::new()]).map(move |it| join(path, &it))
-    });
-    let files =
-        files.filter(|it| is(r"(\.(conf|cfg|ini|ya?ml|toml|json|template)|Caddyfile)$", it));
-    let texts = files.take(16).filter_map(|it| source.text(&it).ok().flatten());
-    texts.filter(|it| it.len() <= MAX_CONFIGURATION_BYTES).map(|it| it + "\n").collect()
-}
-
-/// Returns `[volume] dirs` and `[image] copy`.
-pub fn sort(layout: &Layout, app: &App, out: &mut Translation) -> (Vec<String>, Table) {
-    let (source, mut dirs, mut copies) = (layout.source, BTreeSet::new(), Table::new());
-    for service in &app.services {
-        dirs.extend(service.stage.iter().flat_map(|stage| stage.volumes.clone()));
-        for (target, mount) in entries(&service.keys["volumes"]) {
-            let mut note = |text: String| out.note(&service.name, text);
-            let (path, is_read_only) = (string(&mount["path"]), mount["read_only"] == true);
-            let is_file = is(r"[^/]\.[a-z]\w{1,6}$", target) && source.list(path).is_empty();
-            if mount["path"].is_null() {
-                // These volumes only shield installed dependencies from a source mount.
-                if is(r"/(node_modules|\.?venv|vendor|bundle|\.next|__pycache__)$", target) {
+impl Mounter<'_> {
+    pub fn add_all(&mut self, spec: &spec::Service) -> Result<(), Error> {
+        let document = &self.project.document;
+        let tmpfs = |size: Option<spec::Size>| {
+            MountSource::Tmpfs(size.map(|it| format!("size={}", it.0)).unwrap_or_default())
+        };
+        for (target, mount) in &spec.volumes {
+            let source = match &*mount.r#type {
+                "volume" => Ok(self.volume(target, mount)?),
+                "bind" if is("^/etc/(localtime|timezone)$", &mount.source) => {
+                    self.findings.warn(self.name, "the node's time zone is not mounted; set TZ");
                     continue;
                 }
-            } else if is(OUTSIDE, path) {
-                note(format!(
-                    "the host path {path} is refused, since an app cannot use a node's files"
-                ));
-                if is_read_only || is_file || is("^/($|(etc|proc|sys|dev|run|var/run)(/|$))", path)
-                {
-                    continue;
-                }
-            } else if is_source(source, service, mount) {
-                note(format!(
-                    "the source mount at {target} was dropped; files written there are lost"
-                ));
-                continue;
-            } else if is_file && (!source.has(path) || is(r"\.(db|sqlite3?|log)$", path)) {
-                note(format!(
-                    "the mount of {path} is not honored. Keep data in a directory of [volume], or list configuration in [image] copy"
-                ));
-                continue;
-            } else if source.has(path)
-                && (is_read_only
-                    || matches!(source.read(path), Ok(Some(_)))
-                    || is("^/(etc/|docker-entrypoint|usr/share/nginx)", target)
-                    || has_code(source, path) && !is_data(path))
-            {
-                if layout.is_production || !app.is_main {
-                    note(format!("each deploy copies {path} to {target}; changes there are lost"));
-                    copies.insert(target.clone(), path.into());
-                }
-                continue;
-            } else if source.list(path).iter().any(|it| !it.starts_with('.')) {
-                note(format!("the files in {path} are not copied into the volume; use `ctl run`"));
-            }
-            let is_same = |it: &Value| {
-                it["path"] == mount["path"] && it["name"] == mount["name"] && it["name"] != ""
+                "bind" => self.bind(mount),
+                "tmpfs" => Ok(tmpfs(mount.tmpfs.size)),
+                other => Err(format!("mounts of type {other} are not supported")),
             };
-            let others = layout.others(app).flat_map(|it| &it.services);
-            for other in others.filter(|it| entries(&it.keys["volumes"]).any(|it| is_same(it.1))) {
-                note(format!(
-                    "{target} is not shared with {}: a volume belongs to one app",
-                    other.name
-                ));
+            match source {
+                Ok(source) => self.add(target, source, mount.read_only.0),
+                Err(why) => self.findings.refuse(self.name, &format!("volumes.{target}"), why),
             }
-            dirs.insert(target.clone());
+        }
+        for entry in &spec.tmpfs {
+            let (target, options) = entry.split_once(':').unwrap_or((entry, ""));
+            let options = Vec::from_iter(options.split(',').filter(|it| it.contains('=')));
+            self.add(target, MountSource::Tmpfs(options.join(",")), false);
+        }
+        if spec.shm_size.is_some() {
+            self.add("/dev/shm", tmpfs(spec.shm_size), false);
+        }
+        for (grants, all, directory) in [
+            (&spec.secrets, &document.secrets, "/run/secrets"),
+            (&spec.configs, &document.configs, "/"),
+        ] {
+            for grant in grants {
+                let resource =
+                    all.get(&grant.source).ok_or_else(|| self.undefined(&grant.source))?;
+                self.grant(grant, resource, directory)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn undefined(&self, what: &str) -> Error {
+        invalid(self.name, format!("{what} is not defined at the top level"))
+    }
+
+    fn add(&mut self, target: &str, source: MountSource, is_read_only: bool) {
+        self.service.options.mounts.push(Mount { target: join("/", target), source, is_read_only });
+    }
+
+    fn volume(&mut self, target: &str, mount: &spec::Mount) -> Result<MountSource, Error> {
+        if mount.source.is_empty() {
+            return Ok(self.service.anonymous_volume(self.name, target));
+        }
+        let declared = self.project.document.volumes.get(&mount.source);
+        let declared =
+            declared.ok_or_else(|| self.undefined(&mount.source))?.clone().unwrap_or_default();
+        if declared.driver.is_some_and(|it| it != "local")
+            || effective(&declared.unknown, "labels").next().is_some()
+        {
+            self.findings.refuse(
+                "volumes",
+                &mount.source,
+                "it is external or has a driver, and would be a new, empty volume",
+            );
+        }
+        let dir = join(&format!("/volumes/{}", mount.source), &mount.volume.subpath);
+        Ok(self.service.volume(dir, (!mount.volume.nocopy.0).then(|| target.to_owned())))
+    }
+
+    /// Whether a path is missing, or a directory with only Git's placeholders.
+    fn is_vacant(&self, path: &str) -> bool {
+        matches!(self.source.read(path), Ok(None))
+            && self.source.list(path).iter().all(|it| is(r"^\.(git)?(keep|ignore)$", it))
+    }
+
+    /// Fails if the files do not show whether the path holds configuration or data.
+    fn form(&self, path: &str) -> Result<PathForm, String> {
+        let chosen = self.settings.paths.iter().map(|(key, form)| (join("", key), *form));
+        let chosen =
+            chosen.filter(|(key, _)| key == path || !key.is_empty() && is_within(path, key));
+        let mut all = self.project.document.services.values().flat_map(|it| it.volumes.values());
+        let is_written =
+            all.any(|it| it.r#type == "bind" && !it.read_only.0 && is_within(&it.source, path));
+        let choose = |why: &str| {
+            format!(
+                "{why}; set {:?} to \"copy\", \"volume\" or \"seed\" in [compose.paths]",
+                if path.is_empty() { "." } else { path }
+            )
+        };
+        match chosen.max_by_key(|(key, _)| key.len()) {
+            Some((_, form)) => Ok(form),
+            None if is(r"^/(dev|proc|sys|run|var/run|lib)(/|$)", path) => {
+                Err(format!("containers cannot mount the node's {path}"))
+            }
+            None if path.starts_with(['/', '~']) => Err(choose("it is a path of the host")),
+            None if self.is_vacant(path) => Ok(PathForm::Volume),
+            None if !is_written => Ok(PathForm::Copy),
+            None if self
+                .source
+                .text(path)
+                .is_ok_and(|it| it.is_some_and(|it| !it.is_empty() && !it.contains('\0'))) =>
+            {
+                Ok(PathForm::Copy)
+            }
+            None => Err(choose("it is writable, and could hold configuration or data")),
         }
     }
-    (outermost(&dirs), copies)
-}
 
-pub fn outermost(dirs: &BTreeSet<String>) -> Vec<String> {
-    let is_nested = |dir: &String| dirs.iter().any(|it| it != dir && is_within(dir, it));
-    dirs.iter().filter(|dir| !is_nested(dir)).cloned().collect()
-}
-
-/// For a build from source: moves the image's data directories into the app's folder.
-pub fn move_into_folder(
-    service: &Service,
-    dirs: &mut [String],
-    env: &mut Table,
-    out: &mut Translation,
-) {
-    let stage = service.stage.clone().unwrap_or_default();
-    let mounted = entries(&service.keys["volumes"]).filter(|it| it.1["path"] == "").map(|it| it.0);
-    let roots: Vec<_> = mounted
-        .chain(&stage.source_directory)
-        .chain([&stage.workdir])
-        .filter(|it| !it.is_empty())
-        .collect();
-    for dir in dirs {
-        let inside = roots.iter().find_map(|it| dir.strip_prefix(it.as_str())?.strip_prefix('/'));
-        let new = inside.map_or(format!("volumes{dir}"), str::to_owned);
-        if inside.is_none() {
-            out.note(&service.name, format!("{dir} became {new}; check that the app writes there"));
-        }
-        let moved = |value: &str| {
-            let [scheme, path] = groups(r"^([\w+]+:(?:///)?)?(/.*)", value)?;
-            is_within(path, dir)
-                .then(|| format!("{scheme}{}", path.replacen(dir.as_str(), &new, 1)))
-        };
-        for (name, value) in stage.env.iter().chain(&service.env) {
-            if env.get(name).is_none_or(|it| it.as_str() == Some(value.as_str())) {
-                env.extend(moved(value).map(|it| (name.clone(), it.into())));
+    fn bind(&mut self, mount: &spec::Mount) -> Result<MountSource, String> {
+        let (path, form) = (&mount.source, self.form(&mount.source)?);
+        if form == PathForm::Copy {
+            if !mount.read_only.0 {
+                self.findings.warn(self.name, format!("./{path} is copied, so what the service writes to it is lost; add :ro if it only reads"));
             }
+            return Ok(MountSource::Image(self.copy(path)));
         }
-        *dir = new;
+        if !matches!(self.source.read(path), Ok(None)) {
+            return Err("a single file cannot be a volume; mount its directory".to_owned());
+        }
+        let seed = (form == PathForm::Seed).then(|| self.copy(path));
+        let top = if path.starts_with('/') { "/host" } else { "/paths" };
+        Ok(self
+            .service
+            .volume(join(top, &path.trim_start_matches('/').replace("..", "_parent")), seed))
+    }
+
+    fn copy(&mut self, path: &str) -> String {
+        let staged = format!("{STAGING}/files/{}", self.service.copies.len());
+        self.service.copies.insert(staged.clone(), path.to_owned());
+        staged
+    }
+
+    fn grant(&mut self, grant: &Grant, resource: &Resource, directory: &str) -> Result<(), Error> {
+        let source = match (&resource.content, &resource.file) {
+            (Some(content), file) if content.len() <= MAX_TEXT_BYTES || file.is_none() => {
+                let mode = grant.mode.as_deref().map_or(Ok(0o444), |it| {
+                    it.strip_prefix('0').map_or(it.parse(), |it| u32::from_str_radix(it, 8))
+                });
+                let [uid, gid] = [grant.uid, grant.gid].map(|it| it.unwrap_or_default().0 as u32);
+                MountSource::Text {
+                    content: content.clone(),
+                    mode: mode.map_err(|it| invalid(&grant.source, it))?,
+                    uid,
+                    gid,
+                }
+            }
+            (_, Some(path)) if self.source.has(path) => MountSource::Image(self.copy(path)),
+            _ => {
+                return Err(invalid(
+                    &grant.source,
+                    "it needs a `file` that exists, an `environment` that is set, or `content`",
+                ));
+            }
+        };
+        self.add(&join(directory, grant.target.as_ref().unwrap_or(&grant.source)), source, true);
+        Ok(())
     }
 }

@@ -1,17 +1,14 @@
-//! Finds the files that describe production.
+//! Finds a repository's Compose files and its Dockerfile.
 
 use rung_bundle::build::Source;
 
-use crate::service::Service;
-use crate::text::{entries, is, join, split};
-use crate::{Error, Options, Translation, load};
-
-pub const DEVELOPMENT: &str = r"(^|[/._-])(dev|devel|develop|development|local|debug)($|[/._-])";
-pub const PRODUCTION: &str = r"(^|[/._-])(prod|production)($|[/._-])|[._-]deploy\.";
-const OTHER_PURPOSE: &str = r"(^|[/._-])(tests?|testing|ci|e2e|docs|staging|override)[/._-]";
+use crate::dockerfile::PRODUCTION;
+use crate::error::Error;
+use crate::load::Input;
+use crate::text::{is, join};
 
 /// The entries of the top directory, and two levels of the usual directories for deployment.
-pub fn paths(source: &dyn Source) -> Vec<String> {
+fn paths(source: &dyn Source) -> Vec<String> {
     let list = |it: &String| source.list(it).iter().map(|name| join(it, name)).collect::<Vec<_>>();
     let top = source.list("");
     let usual = r"^(\.?docker|(docker-)?compose|deploy(ments?)?|contrib|infra|ops)$";
@@ -26,41 +23,26 @@ pub fn dockerfile(source: &dyn Source) -> Option<String> {
     found.min_by_key(|it| (!is(PRODUCTION, it), it.len()))
 }
 
-pub fn compose_files(source: &dyn Source, options: &Options) -> Result<Vec<String>, Error> {
-    if !options.files.is_empty() {
-        return Ok(options.files.clone());
-    }
-    let mut all = paths(source);
-    all.retain(|it| is(r"(^|/)(docker-)?compose([/._-][^/]+)?\.ya?ml$", it));
-    let is_default = |path: &str| is(r"(^|/)(docker-)?compose\.ya?ml$", path);
-    let rank =
-        |it: &str| (is(DEVELOPMENT, it), !is(PRODUCTION, it), it.contains('/'), !is_default(it));
-    let mut fitting: Vec<_> = all.iter().filter(|it| !is(OTHER_PURPOSE, it)).cloned().collect();
-    let best = fitting.iter().map(|it| rank(it)).min();
-    fitting.retain(|it| Some(rank(it)) == best);
-    let file = match &fitting[..] {
-        [] => return Ok(fitting),
-        [file] => file.clone(),
-        _ => return Err(Error::Ambiguous(fitting)),
+/// The files that `docker compose` reads without `-f`, and the repository's other Compose files.
+///
+/// # Errors
+/// When `.env` sets `COMPOSE_FILE` and is malformed.
+pub fn compose_files(input: &Input) -> Result<(Vec<String>, Vec<String>), Error> {
+    let mut others = paths(input.source);
+    others.retain(|it| is(r"(^|/)(docker-)?compose([/._-][^/]+)?\.ya?ml$", it));
+    let first = |infix: &str| {
+        let names =
+            ["compose*.yaml", "compose*.yml", "docker-compose*.yml", "docker-compose*.yaml"];
+        names.map(|it| it.replace('*', infix)).into_iter().find(|it| input.source.has(it))
     };
-    let read = |files: &[String]| {
-        load(source, options, &mut Translation { files: files.to_vec(), ..Translation::default() })
+    let names_files =
+        input.source.text(".env").ok().flatten().is_some_and(|it| it.contains("COMPOSE_FILE"));
+    let variables = if names_files { input.variables("")? } else { input.shell.clone() };
+    let files = match (variables.get("COMPOSE_FILE"), first("")) {
+        (Some(list), _) => list.split(':').map(|it| join("", it)).collect(),
+        (None, Some(main)) => [main].into_iter().chain(first(".override")).collect(),
+        (None, None) => Vec::new(),
     };
-    let mut siblings = all.into_iter().filter(|it| split(it).0 == split(&file).0);
-    if !is_default(&file) {
-        let services = read(&fitting)?;
-        let is_overlay = services.values().any(|it| {
-            it["image"].is_null() && it["build"].is_null()
-                || entries(&it["depends_on"]).any(|(name, _)| !services.contains_key(name))
-        });
-        fitting.splice(..0, siblings.find(|it| is_overlay && is_default(it)));
-    } else if let Some(other) = siblings.find(|it| is(r"compose\.override\.ya?ml$", it)) {
-        fitting.push(other);
-        for (name, keys) in read(&fitting)? {
-            if Service::new(source, name, keys)?.development_sign(source).is_some() {
-                fitting.truncate(1);
-            }
-        }
-    }
-    Ok(fitting)
+    others.retain(|it| !files.contains(it));
+    Ok((files, others))
 }

@@ -1,188 +1,206 @@
-//! One service, and what its keys say about its purpose.
+//! A service that runs as a container, and its keys that need no other service.
 
-use rung_bundle::build::Source;
-use serde_json::Value;
-use toml::Table;
+use std::collections::BTreeMap;
 
-use crate::dockerfile::{DEVELOPMENT_SERVER, Stage, port};
-use crate::interpolate::Variables;
-use crate::select::DEVELOPMENT;
-use crate::text::{entries, groups, is, items, join, split, string, strings};
-use crate::{Error, invalid, mounts};
+use rung_bundle::ResourceLimits;
+use rung_bundle::manifest::project::{
+    self, CAPABILITIES, Completion, ContainerOptions, MountSource,
+};
+use serde::Serialize;
 
-/// Images of backing services, with their ports. They never get a public route.
-const BACKING: [(&str, u16); 14] = [
-    ("^(postgres(ql)?|postgis|pgvect.*|timescaledb.*|pgbouncer)$", 5432),
-    ("^(redis|valkey|keydb|dragonfly)(-stack.*)?$", 6379),
-    ("^rabbitmq$", 5672),
-    ("^memcached$", 11211),
-    ("^(mysql|mariadb|percona)(-server)?$", 3306),
-    ("^mongo(db)?$", 27017),
-    ("^minio$", 9000),
-    ("^(elastic|open)search$", 9200),
-    ("^meilisearch$", 7700),
-    ("^clickhouse", 8123),
-    ("kafka$", 9092),
-    ("zookeeper$", 2181),
-    ("^nats$", 4222),
-    ("^solr$", 8983),
-];
-const HOST_NAME: &str = "(HOSTS?|HOSTNAME|SERVERS?|ADDR|ADDRESS|ENDPOINT)(_|$)";
+use crate::dockerfile::DEVELOPMENT_SERVER;
+use crate::error::Findings;
+use crate::spec::{self, Build, Healthcheck, effective};
+use crate::text::is;
 
-#[derive(Default)]
+/// The keys that do not change what the site does.
+const HARMLESS: &str = "annotations attach cpu_shares develop expose extends logging mem_reservation \
+    mem_swappiness memswap_limit oom_score_adj platform pull_policy";
+const START_TIMEOUT_MS: u64 = 300_000;
+const STOP_TIMEOUT_MS: u64 = 10_000;
+const OPEN_FILES: f64 = 65_536.0;
+
+/// What is `None` comes from the image.
+#[derive(Clone, Serialize)]
 pub struct Service {
-    pub name: String,
-    pub keys: Value,
-    pub env: Variables,
-    /// The keys of `[image]` that say where it comes from.
-    pub image: Table,
-    pub stage: Option<Stage>,
-    /// The text of the configuration files that it mounts.
-    pub configuration: String,
+    pub image: Option<String>,
+    pub build: Option<Build>,
+    /// By the ID in the Dockerfile.
+    #[serde(skip)]
+    pub build_secrets: BTreeMap<String, spec::Resource>,
+    pub entrypoint: Option<Vec<String>>,
+    pub command: Option<Vec<String>>,
+    pub environment: BTreeMap<String, String>,
+    pub user: Option<String>,
+    pub workdir: Option<String>,
+    pub stop_signal: Option<String>,
+    pub healthcheck: Healthcheck,
+    /// The local paths that are uploaded, by their path in the container.
+    pub copies: BTreeMap<String, String>,
+    pub options: ContainerOptions,
+    /// Without its layers.
+    pub placement: project::Service,
 }
 
 impl Service {
-    pub fn new(source: &dyn Source, name: String, keys: Value) -> Result<Self, Error> {
-        let (env, build) = (variables(&keys["environment"]), keys["build"].clone());
-        let mut service = Self { name, keys, env, ..Self::default() };
-        if build["context"].as_str().is_some_and(|it| !it.contains(':')) {
-            service.build(source, &build)?;
-        } else if let Some(image) = service.keys["image"].as_str() {
-            service.image.insert("reference".into(), image.into());
+    pub(crate) fn new(name: &str, spec: &spec::Service, findings: &mut Findings) -> Self {
+        report_unknown(name, spec, findings);
+        let (spec, options) = (spec.clone(), options(name, spec, findings));
+        let limits = &spec.deploy.resources.limits;
+        let placement = project::Service {
+            instances: spec.deploy.replicas.or(spec.scale).map_or(1, |it| it.0 as u32),
+            limits: ResourceLimits {
+                memory_bytes: limits.memory.or(spec.mem_limit).map(|it| it.0).filter(|it| *it > 0),
+                millicpus: limits
+                    .cpus
+                    .or(spec.cpus)
+                    .map(|it| (it.0 * 1e3) as u32)
+                    .filter(|it| *it > 0),
+                processes: limits
+                    .pids
+                    .or(spec.pids_limit)
+                    .map(|it| it.0 as u32)
+                    .filter(|it| *it > 0),
+            },
+            start_timeout_ms: START_TIMEOUT_MS
+                .saturating_add(spec.healthcheck.start_period.unwrap_or_default().0),
+            stop_timeout_ms: spec.stop_grace_period.map_or(STOP_TIMEOUT_MS, |it| it.0),
+            ..project::Service::default()
+        };
+        let line = spec.command.clone().unwrap_or_default().join(" ");
+        let stage = spec.build.as_ref().and_then(|it| it.target.as_deref()).unwrap_or_default();
+        if is(DEVELOPMENT_SERVER, &line) || is("^dev", stage) {
+            findings.warn(name, "its command or build target looks made for development");
         }
-        service.configuration = mounts::configuration(source, &service);
-        Ok(service)
-    }
-
-    /// Takes the image from a `build` section.
-    pub fn build(&mut self, source: &dyn Source, build: &Value) -> Result<(), Error> {
-        let (context, args) = (string(&build["context"]), variables(&build["args"]));
-        let path = join(context, build["dockerfile"].as_str().unwrap_or("Dockerfile"));
-        let text = source.text(&path)?.ok_or_else(|| invalid(&path, "there is no such file"))?;
-        let stage = Stage::read(&text, string(&build["target"]), &args);
-        let stage = stage.ok_or_else(|| invalid(&path, "the stage to build is missing"))?;
-        let context = if context.is_empty() { "." } else { context };
-        let keys =
-            [("dockerfile", path.as_str()), ("context", context), ("target", stage.name.as_str())];
-        self.image = keys
-            .iter()
-            .filter(|it| !it.1.is_empty())
-            .map(|it| (it.0.into(), it.1.into()))
-            .collect();
-        self.image.extend((!args.is_empty()).then(|| ("args".into(), args.into())));
-        self.stage = Some(stage);
-        Ok(())
-    }
-
-    pub fn origin(&self, key: &str) -> &str {
-        self.image.get(key).and_then(|it| it.as_str()).unwrap_or_default()
-    }
-
-    /// The name of the image that it pulls, without registry, owner or tag.
-    pub fn image_name(&self) -> &str {
-        short_name(self.origin("reference"))
-    }
-
-    pub fn backing_port(&self) -> Option<u16> {
-        let name = self.stage.as_ref().map_or(self.image_name(), |it| short_name(&it.base));
-        BACKING.iter().find(|it| is(it.0, name)).map(|it| it.1)
-    }
-
-    pub fn label(&self, pattern: &'static str) -> Option<&str> {
-        entries(&self.keys["labels"]).find(|it| is(pattern, it.0)).map(|it| string(it.1))
-    }
-
-    pub fn route(&self) -> Option<&str> {
-        self.label(r"^traefik\.http\.routers\..*\.rule$")
-    }
-
-    /// Whether other machines can reach it under Compose.
-    pub fn is_published(&self) -> bool {
-        let mut ports = items(&self.keys["ports"]).iter();
-        ports.any(|it| !is(r"127\.0\.0\.1|::1\b", &it.to_string())) || self.route().is_some()
-    }
-
-    /// The ports that the Compose file states.
-    pub fn ports(&self) -> Vec<u16> {
-        let listed = items(&self.keys["ports"]).iter().chain(items(&self.keys["expose"]));
-        let listed = listed.map(|it| string(it.get("target").unwrap_or(it)));
-        self.label(r"loadbalancer\.server\.port$")
-            .into_iter()
-            .chain(listed)
-            .filter_map(port)
-            .collect()
-    }
-
-    pub fn entrypoint(&self) -> Option<Vec<String>> {
-        self.keys["entrypoint"].is_array().then(|| strings(&self.keys["entrypoint"]))
-    }
-
-    /// The arguments of the entry point. Setting `entrypoint` discards those of the image.
-    pub fn command(&self) -> Vec<String> {
-        match &self.stage {
-            Some(stage) if self.keys["command"].is_null() && self.entrypoint().is_none() => {
-                stage.command.clone()
-            }
-            _ => strings(&self.keys["command"]),
+        if spec.tty.0 {
+            findings.warn(name, "it has no terminal, so its output may be buffered");
+        }
+        Self {
+            image: spec.image,
+            build: spec.build,
+            build_secrets: BTreeMap::new(),
+            entrypoint: spec.entrypoint,
+            command: spec.command,
+            environment: spec
+                .environment
+                .into_iter()
+                .filter_map(|(name, it)| Some((name, it?)))
+                .collect(),
+            user: spec.user,
+            workdir: spec.working_dir,
+            stop_signal: spec.stop_signal,
+            healthcheck: spec.healthcheck,
+            copies: BTreeMap::new(),
+            options,
+            placement,
         }
     }
 
-    pub fn command_line(&self) -> String {
-        [self.entrypoint().unwrap_or_default(), self.command()].concat().join(" ")
+    pub(crate) fn volume(&mut self, dir: String, seed: Option<String>) -> MountSource {
+        self.placement.volumes.push(dir);
+        MountSource::Volume { index: self.placement.volumes.len() - 1, seed }
     }
 
-    pub fn development_sign(&self, source: &dyn Source) -> Option<&'static str> {
-        let is_writable_source =
-            |it: &Value| it["read_only"] != true && mounts::is_source(source, self, it);
-        if is(DEVELOPMENT_SERVER, &self.command_line()) {
-            Some("runs a development server")
-        } else if ["dockerfile", "target"].iter().any(|it| is(DEVELOPMENT, self.origin(it))) {
-            Some("builds a development image")
-        } else {
-            entries(&self.keys["volumes"])
-                .any(|it| is_writable_source(it.1))
-                .then_some("mounts its source")
-        }
-    }
-
-    /// The names by which other services reach it.
-    pub fn host_names(&self) -> Vec<&str> {
-        let aliases = entries(&self.keys["networks"]).flat_map(|it| items(&it.1["aliases"]));
-        let others = aliases.chain([&self.keys["container_name"], &self.keys["hostname"]]);
-        others.filter_map(Value::as_str).chain([self.name.as_str()]).collect()
-    }
-
-    /// If the value of the variable `name` is or contains its address: the port, or else 0.
-    pub fn port_in(&self, name: &str, value: &str) -> Option<u16> {
-        let mut found = self.host_names().into_iter().flat_map(|host| value.match_indices(host));
-        found.find_map(|(at, host)| {
-            let (before, after) = (&value[..at], &value[at + host.len()..]);
-            let port = groups(r"^:(\d+)\b", after).and_then(|[port]| port.parse().ok());
-            let is_host = is(r"(//|@|(host|server)[= ]| -h ?)$", before)
-                || is(r"(^|[^\w./-])$", before) && (port.is_some() || is(HOST_NAME, name));
-            (is_host && !is(r"^([\w.@-]|://|:[^/\s]*@)", after)).then_some(port.unwrap_or(0))
-        })
-    }
-
-    /// Like [`Self::port_in`], for all settings of a caller.
-    pub fn port_for(&self, caller: &Self) -> Option<u16> {
-        let fixed = [&caller.command_line(), &caller.configuration].map(|it| self.port_in("", it));
-        let ports = caller.env.iter().map(|(name, value)| self.port_in(name, value));
-        ports.chain(fixed).max().flatten().filter(|_| caller.name != self.name)
-    }
-
-    pub fn depends_on(&self, other: &Self) -> bool {
-        self.keys["depends_on"].get(&other.name).is_some()
-            || strings(&self.keys["links"]).contains(&other.name)
+    /// Compose retains such a volume when it recreates the container.
+    pub fn anonymous_volume(&mut self, name: &str, target: &str) -> MountSource {
+        let flat = target.trim_start_matches('/').replace('%', "%25").replace('/', "%2f");
+        self.volume(format!("/anonymous/{name}/{flat}"), Some(target.to_owned()))
     }
 }
 
-fn short_name(image: &str) -> &str {
-    split(image).1.split([':', '@']).next().unwrap_or_default()
+fn report_unknown(name: &str, spec: &spec::Service, findings: &mut Findings) {
+    let (deploy, build) = (&spec.deploy, spec.build.clone().unwrap_or_default());
+    let networks =
+        spec.networks.values().flatten().map(|it| ("networks.", &it.unknown, "priority"));
+    let groups = [
+        ("", &spec.unknown, HARMLESS),
+        (
+            "build.",
+            &build.unknown,
+            "cache_from cache_to labels network no_cache platforms pull shm_size tags",
+        ),
+        // Compose ignores most of these too.
+        (
+            "deploy.",
+            &deploy.unknown,
+            "endpoint_mode labels mode placement restart_policy rollback_config update_config",
+        ),
+        ("deploy.resources.reservations.", &deploy.resources.reservations.unknown, ""),
+        ("healthcheck.", &spec.healthcheck.unknown, "start_interval"),
+    ];
+    let mounts =
+        spec.volumes.values().map(|it| ("volumes.", &it.unknown, "bind consistency target"));
+    for (prefix, unknown, harmless) in groups.into_iter().chain(networks).chain(mounts) {
+        for key in effective(unknown, harmless) {
+            findings.refuse(name, &format!("{prefix}{key}"), "this key is not supported");
+        }
+    }
+    for (key, limit) in &spec.ulimits {
+        if key != "nofile" {
+            findings.refuse(name, &format!("ulimits.{key}"), "the node's limit applies");
+        } else if limit.soft.is_some_and(|it| it.0 > OPEN_FILES) {
+            findings.warn(name, format!("it can open only {OPEN_FILES} files"));
+        }
+    }
+    if spec.labels.keys().any(|it| is(r"^traefik\..*middlewares", it)) {
+        findings.refuse(
+            name,
+            "labels",
+            "no Traefik applies its middlewares, which may restrict access",
+        );
+    }
 }
 
-fn variables(map: &Value) -> Variables {
-    entries(map)
-        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
-        .collect()
+fn options(name: &str, spec: &spec::Service, findings: &mut Findings) -> ContainerOptions {
+    let restarts = is("^(always|unless-stopped)$", spec.restart.as_deref().unwrap_or_default())
+        || spec.deploy.unknown.contains_key("restart_policy");
+    let mut options = ContainerOptions {
+        hostname: spec.hostname.clone(),
+        is_read_only: spec.read_only.0,
+        init: spec.init.0,
+        stdin_open: spec.stdin_open.0 || spec.tty.0,
+        completion: if restarts { Completion::Restart } else { Completion::Allowed },
+        ..ContainerOptions::default()
+    };
+    let [added, dropped] = [&spec.cap_add, &spec.cap_drop]
+        .map(|list| Vec::from_iter(list.iter().map(|it| it.to_uppercase().replace("CAP_", ""))));
+    for capability in added.iter().filter(|it| !CAPABILITIES.contains(&it.as_str())) {
+        findings.refuse(
+            name,
+            &format!("cap_add.{capability}"),
+            "containers cannot have this capability",
+        );
+    }
+    let is_dropped =
+        |name: &String| !added.contains(name) && dropped.iter().any(|it| it == "ALL" || it == name);
+    options.dropped_capabilities =
+        CAPABILITIES.map(String::from).into_iter().filter(is_dropped).collect();
+    for option in &spec.security_opt {
+        if is("^no-new-privileges([:=]true)?$", option) {
+            options.no_new_privileges = true;
+        } else if !is(
+            "^(label[:=]disable|apparmor[:=]unconfined|no-new-privileges[:=]false)$",
+            option,
+        ) {
+            findings.refuse(name, "security_opt", "containers always have Rung's own profile");
+        }
+    }
+    for (key, value) in &spec.sysctls {
+        match key.strip_prefix("net.") {
+            Some(key) => drop(options.network_sysctls.insert(key.to_owned(), value.clone())),
+            None => findings.refuse(name, &format!("sysctls.{key}"), "only net.* can be set"),
+        }
+    }
+    for entry in &spec.extra_hosts {
+        let (host, address) = entry.split_once(['=', ':']).unwrap_or_default();
+        match address.trim_matches(['[', ']']).parse() {
+            Ok(ip) => options.hosts.push((host.to_owned(), ip)),
+            Err(_) => findings.refuse(
+                name,
+                &format!("extra_hosts.{host}"),
+                "a service can run on any node; use an IP address",
+            ),
+        }
+    }
+    options
 }

@@ -1,9 +1,13 @@
+use std::collections::BTreeMap;
+
+use rung_bundle::build::Source;
+
 use super::*;
 
 /// Each case has `== PATH` sections and `>` lines, whose text must occur in the result. The text of
 /// a `>!` line must not. The files are read with a BOM and CRLF.
 #[test]
-fn each_project_gets_its_manifests() {
+fn each_project_is_resolved_or_refused() {
     let mut failures = Vec::new();
     for case in include_str!("cases.txt").trim_end().split("\n\n") {
         let (input, expected) = case.split_once("\n>").unwrap();
@@ -11,15 +15,7 @@ fn each_project_gets_its_manifests() {
         let files: Vec<_> =
             files.map(|it| (it.0, format!("\u{feff}{}", it.1.replace('\n', "\r\n")))).collect();
         let files: BTreeMap<_, _> = files.iter().map(|it| (it.0, it.1.as_bytes())).collect();
-        let options = Options {
-            name: "shop".into(),
-            domain: "shop.org".into(),
-            has_engine: !case.starts_with("# Without an engine"),
-            detected: Some(Table::new()),
-            ..Options::default()
-        };
-        let output = translate(&files, &options)
-            .map_or_else(|it| it.to_string(), |it| describe(&it.unwrap()));
+        let output = read(&files).map_or_else(|it| it.to_string(), |(text, it)| text + &json(&it));
         let wrong = expected
             .split("\n>")
             .filter(|it| output.contains(it[1..].trim()) == it.starts_with('!'));
@@ -28,10 +24,31 @@ fn each_project_gets_its_manifests() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-fn describe(out: &Translation) -> String {
-    let (order, texts): (Vec<_>, String) =
-        out.manifests.iter().map(|it| (&it.0, render(&it.1))).unzip();
-    format!("{:?} {order:?} {:?}\n{}\n{texts}", out.files, out.services, out.notes.join("\n"))
+/// Without a `rung.toml`, uses the one that `ctl init` would write.
+fn read(source: &dyn Source) -> Result<(String, Resolved), Error> {
+    let input =
+        Input { source, folder: "/src/Shop".into(), shell: BTreeMap::new(), env_file: None };
+    let settings = Settings { files: compose_files(&input)?.0, ..Settings::default() };
+    let text = source
+        .text("rung.toml")?
+        .map_or_else(|| manifest(&input, &settings, "shop", "shop.org"), Ok)?;
+    let settings = Settings::take(&mut text.parse().unwrap())?.unwrap();
+    Ok((text, resolve(&input, &settings)?))
+}
+
+fn json(project: &Resolved) -> String {
+    serde_json::to_string(project).unwrap()
+}
+
+#[test]
+fn neither_the_manifest_nor_the_plan_has_a_secret() {
+    let compose = "secrets: {s: {environment: A}}\nservices:\n db: {image: redis, command: --requirepass $A}\n \
+        web: {build: {args: [A], secrets: [s]}, env_file: .env, command: x $A, secrets: [s], healthcheck: {test: $A}}";
+    let files = BTreeMap::from([("compose.yml", compose.as_bytes()), (".env", b"A=made-up")]);
+    let (manifest, mut project) = read(&files).unwrap();
+    assert_eq!(json(&project).matches("made-up").count(), 6);
+    project.hide_secrets();
+    assert!(!(manifest + &json(&project)).contains("made-up"));
 }
 
 #[test]
@@ -42,6 +59,6 @@ fn aliases_and_variables_cannot_exhaust_memory() {
         [("compose.yml", aliases), (".env", variables), ("compose.yml", "[".repeat(99))]
     {
         let files = BTreeMap::from([("compose.yml", "{}".as_bytes()), (path, text.as_bytes())]);
-        assert!(translate(&files, &Options::default()).is_err(), "{path}");
+        assert!(read(&files).is_err_and(|it| it.to_string().contains("too ")), "{path}");
     }
 }

@@ -1,4 +1,4 @@
-//! Patterns, paths, URLs, and references to variables whose values are not known yet.
+//! Patterns, paths, and untyped values.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,34 +6,6 @@ use std::rc::Rc;
 
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::Value;
-
-/// Encloses the name in a [`reference`]. Unicode reserves this code point for internal use.
-pub const MARK: char = '\u{fdd0}';
-
-/// Stands for a variable, or `VARIABLE.part`, that is resolved when a process starts.
-pub fn reference(name: &str) -> String {
-    format!("{MARK}{name}{MARK}")
-}
-
-pub fn references(text: &str) -> impl Iterator<Item = &str> {
-    text.split(MARK).skip(1).step_by(2)
-}
-
-/// Writes references as `${NAME}`.
-pub fn show(text: &str) -> String {
-    let parts = text.split(MARK).enumerate();
-    parts.map(|(at, it)| if at % 2 == 1 { format!("${{{it}}}") } else { it.to_owned() }).collect()
-}
-
-/// One shell word, in which only references are expanded.
-pub fn quote(word: &str) -> String {
-    let parts = word.split(MARK).enumerate().map(|(at, part)| match at % 2 {
-        1 => format!("\"${{{part}}}\""),
-        _ if !word.is_empty() && is(r"^[\w./=:,@%+-]*$", part) => part.to_owned(),
-        _ => format!("'{}'", part.replace('\'', r"'\''")),
-    });
-    parts.collect()
-}
 
 /// The groups of the first match, ignoring ASCII case. An unmatched group is empty.
 pub fn groups<'t, const N: usize>(pattern: &'static str, text: &'t str) -> Option<[&'t str; N]> {
@@ -51,11 +23,6 @@ pub fn groups<'t, const N: usize>(pattern: &'static str, text: &'t str) -> Optio
 
 pub fn is(pattern: &'static str, text: &str) -> bool {
     groups::<0>(pattern, text).is_some()
-}
-
-/// The scheme, user, password, host, port and remainder of a URL.
-pub fn url(text: &str) -> Option<[&str; 6]> {
-    groups(r"^([\w+:.-]+)://(?:([^:@/]*)(?::([^/]*))?@)?([\w.-]+)(?::([^/?,]+))?([/?].*)?$", text)
 }
 
 /// Joins and normalizes paths. The repository's top directory is `""`.

@@ -6,9 +6,9 @@ use serde_json::{Map, Value};
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
-use crate::interpolate::{Variables, interpolate};
-use crate::text::{entries, is, items, string};
-use crate::{Error, invalid};
+use crate::error::{Error, invalid};
+use crate::interpolate::{Unset, Variables, interpolate};
+use crate::text::{entries, groups, is, items, string};
 
 const MAX_DEPTH: usize = 32;
 /// Bounds the expansion of aliases and variables.
@@ -20,19 +20,36 @@ struct Reader<'a> {
     path: &'a str,
     line: usize,
     variables: &'a Variables,
+    unset: &'a mut Unset,
     anchors: BTreeMap<usize, (Value, usize)>,
     bytes: usize,
 }
 
 /// A key that is tagged `!reset` or `!override` gets a sibling `!KEY`.
-pub fn parse(path: &str, text: &str, variables: &Variables) -> Result<Value, Error> {
+pub fn parse(
+    path: &str,
+    text: &str,
+    variables: &Variables,
+    unset: &mut Unset,
+) -> Result<Value, Error> {
     let (parser, anchors) = (Parser::new_from_str(text), BTreeMap::new());
-    let mut reader = Reader { parser, path, line: 1, variables, anchors, bytes: 0 };
+    let mut reader = Reader { parser, path, line: 1, variables, unset, anchors, bytes: 0 };
     match (reader.node(0)?, reader.node(0)?) {
         (Some((document @ Value::Object(_), _)), None) => Ok(document),
         (None, _) => Ok(Map::new().into()),
         _ => Err(reader.error("expected one document that is a mapping")),
     }
+}
+
+/// A number as Compose prints it, which turns `022` into `18` and `1.10` into `1.1`.
+fn number(text: &str) -> Option<String> {
+    let digits = text.starts_with(|it: char| it.is_ascii_digit()).then(|| text.replace('_', ""))?;
+    let [hex, octal, decimal, fraction] =
+        groups(r"^(?:0x(\w+)|0o?([0-7]+)|(\d+)|(\d+\.\d*))$", &digits)?;
+    let integer = [(hex, 16), (octal, 8), (decimal, 10)]
+        .into_iter()
+        .find_map(|it| u64::from_str_radix(it.0, it.1).ok());
+    integer.map(|it| it.to_string()).or_else(|| Some(fraction.parse::<f64>().ok()?.to_string()))
 }
 
 impl Reader<'_> {
@@ -62,7 +79,10 @@ impl Reader<'_> {
                     TScalarStyle::Plain if is("^(true|false)$", &text) => {
                         text.to_lowercase().into()
                     }
-                    _ => interpolate(&text, self.variables).map_err(|it| self.error(it))?.into(),
+                    TScalarStyle::Plain if let Some(number) = number(&text) => number.into(),
+                    _ => interpolate(&text, self.variables, self.unset)
+                        .map_err(|it| self.error(&it.to_string()))?
+                        .into(),
                 };
                 self.bytes += string(&value).len();
                 (value, anchor, tag)

@@ -59,13 +59,14 @@ impl Archive {
     }
 
     pub fn image(&mut self, architecture: &str) -> Result<(Config, Vec<Layer>), ImageError> {
-        if self.members.contains_key("index.json") {
-            let root = oci::read_document(self.blob("index.json")?)?;
-            oci::resolve(self, &root, architecture)
-        } else if self.members.contains_key("manifest.json") {
-            self.docker_image(architecture)
-        } else {
-            Err(ImageError::NotAnImage(self.path.clone()))
+        // Docker writes both. Its index can list variants and attestations that were never pulled,
+        // while `manifest.json` names an image that is complete, but for only one platform.
+        match self.members.contains_key("manifest.json").then(|| self.docker_image(architecture)) {
+            None | Some(Err(_)) if self.members.contains_key("index.json") => {
+                let root = oci::read_document(self.blob("index.json")?)?;
+                oci::resolve(self, &root, architecture)
+            }
+            result => result.unwrap_or_else(|| Err(ImageError::NotAnImage(self.path.clone()))),
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::{ImageError, Recipe, oci};
+use crate::{ImageError, Recipe, Secret, oci};
 
 /// The advice for a machine without a working engine.
 pub const INSTALL_ENGINE: &str = "start Docker, or install Podman or Buildah: `sudo apt install \
@@ -98,10 +98,26 @@ impl Engine {
         let tag = format!("{name}:{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
         let mut build = self.command(&["build", "--tag", &name, "--tag", &tag, "--file"]);
         build.arg(locate(recipe.dockerfile.as_deref(), "Dockerfile")?);
-        if self != Self::Docker {
-            // The OCI format has neither HEALTHCHECK nor SHELL.
-            build.args(["--layers", "--format", "docker"]);
+        // The OCI format has neither HEALTHCHECK nor SHELL. Podman may be installed as `docker`.
+        build.env("BUILDAH_FORMAT", "docker").env("BUILDAH_LAYERS", "true").current_dir(folder);
+        // Otherwise buildx's container driver leaves the image in its cache. The legacy builder
+        // does not have the option.
+        if self == Self::Docker && self.probe(&["build", "--load", "--help"]).is_ok() {
+            build.arg("--load");
         }
+        for (index, (id, secret)) in recipe.secrets.iter().enumerate() {
+            let variable = format!("RUNG_BUILD_SECRET_{index}");
+            match secret {
+                Secret::File(path) => {
+                    build.arg(format!("--secret=id={id},src={}", locate(Some(path), "")?.display()))
+                }
+                Secret::Env(name) => build.arg(format!("--secret=id={id},env={name}")),
+                Secret::Value(value) => {
+                    build.env(&variable, value).arg(format!("--secret=id={id},env={variable}"))
+                }
+            };
+        }
+        build.args(recipe.ssh.iter().map(|it| format!("--ssh={}", it.trim_end_matches('='))));
         if self == Self::Buildah && std::env::var_os("BUILDAH_ISOLATION").is_none() {
             // The only mode that also works inside a container, as in CI.
             build.args(["--isolation", "chroot"]);

@@ -7,6 +7,7 @@
 //! All functions block.
 
 mod archive;
+mod cache;
 mod engine;
 mod entries;
 mod error;
@@ -24,9 +25,10 @@ use std::path::{Path, PathBuf};
 
 use rung_bundle::Limits;
 
+pub use cache::LayerCache;
 pub use engine::{Engine, EngineError, INSTALL_ENGINE};
 pub use error::ImageError;
-pub use manifest::{Mode, Recipe, Template};
+pub use manifest::{Mode, Recipe, Secret, Template};
 pub use oci::{Config, Healthcheck, architecture};
 pub use reference::Reference;
 pub use registry::{Challenge, RegistryError, RegistryOptions};
@@ -112,6 +114,13 @@ impl Image {
         let mut archive = Archive::new(file, name, limits)?;
         let (config, layers) = archive.image(architecture)?;
         Ok(Self { config, layers, store: Box::new(archive), limits: *limits })
+    }
+
+    /// Identifies the result of [`Image::flatten`].
+    pub fn fingerprint(&self) -> String {
+        self.layers
+            .iter()
+            .fold(self.config.workdir.clone(), |all, it| format!("{all} {}", it.digest))
     }
 
     /// Verifies and applies all layers. Before each, `progress` receives the stored bytes that

@@ -23,19 +23,34 @@ pub enum Mode {
 }
 
 /// The keys of `[image]` that only `ctl` reads. Paths are relative to the manifest.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Recipe {
     pub dockerfile: Option<String>,
     pub context: Option<String>,
     pub target: Option<String>,
     pub args: BTreeMap<String, String>,
+    /// For `RUN --mount=type=secret`, by ID.
+    pub secrets: BTreeMap<String, Secret>,
+    /// For `RUN --mount=type=ssh`: `default`, or `ID=PATH`.
+    pub ssh: Vec<String>,
     pub reference: Option<String>,
     /// Local files and directories, by their path in the image.
     pub copy: BTreeMap<String, String>,
 }
 
-const RECIPE_KEYS: [&str; 6] = ["dockerfile", "context", "target", "args", "reference", "copy"];
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Secret {
+    File(String),
+    /// A variable of `ctl`'s environment.
+    Env(String),
+    #[serde(skip)]
+    Value(String),
+}
+
+const RECIPE_KEYS: [&str; 8] =
+    ["secrets", "ssh", "dockerfile", "context", "target", "args", "reference", "copy"];
 /// The longest duration that a manifest accepts.
 const MAX_MS: i64 = 3_600_000;
 
@@ -82,7 +97,10 @@ impl Template {
             (any(&["layer", "layers"]), "`ctl deploy` generates this key; remove it"),
             match recipe.dockerfile {
                 Some(_) => (any(&["reference"]), "set either dockerfile or reference"),
-                None => (any(&["context", "target", "args"]), "this key needs dockerfile"),
+                None => (
+                    any(&["context", "target", "args", "secrets", "ssh"]),
+                    "this key needs dockerfile",
+                ),
             },
             (spanned.get("build"), "an image is already built; remove [build]"),
             (spanned.get("static"), "an image has no static files; remove [static]"),
@@ -137,11 +155,6 @@ impl Template {
 
     pub fn app(&self) -> &str {
         &self.manifest.name
-    }
-
-    /// The files that `[web.error_pages]` names.
-    pub fn error_pages(&self) -> impl Iterator<Item = &String> {
-        self.manifest.web.proxy.iter().flat_map(|proxy| proxy.error_pages.values())
     }
 
     /// Returns the `rung.toml` to deploy. The user's settings take precedence.

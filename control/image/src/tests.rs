@@ -49,9 +49,9 @@ fn layer(entries: &[&str]) -> Vec<u8> {
 
 /// Lists a tree in the notation of [`layer`], as a node would read it.
 fn listing(tree: Tree) -> Vec<String> {
-    let layers = tree.write("shop", Mode::Legacy).unwrap();
+    let layers = tree.write("shop", Mode::Legacy, 1, &mut Default::default()).unwrap();
     let mut lines = Vec::new();
-    visit(&layers[0].file, &Limits::default(), &mut |item| {
+    visit(layers[0].file.as_ref().unwrap(), &Limits::default(), &mut |item| {
         lines.push(match item {
             Item::Directory { path } => format!("{path}/"),
             Item::Symlink { path, target } => format!("{path}->{target}"),
@@ -107,14 +107,18 @@ fn every_layer_has_the_owners_and_modes_of_its_entries_and_their_parents() {
     let (mut tree, mut lines) = (Tree::new(&Limits::default()).unwrap(), Vec::new());
     tree.apply(&layer(&["a/", &format!("a/big={}", "x".repeat(9 << 20))])[..]).unwrap();
     tree.apply(&layer(&["a/b/su*1"])[..]).unwrap();
-    for layer in tree.write("shop", Mode::Container).unwrap() {
-        let read = visit_with_attributes(layer.file, &Limits::default(), &mut |item, it| {
-            if let Item::File { content, .. } = item {
-                std::io::read_to_string(content).unwrap();
-            }
-            lines.push(format!("{}:{:o}@{}", it.uid, it.mode, it.mtime));
-            Ok(())
-        });
+    for layer in tree.write("shop", Mode::Container, 48, &mut Default::default()).unwrap() {
+        let read = visit_with_attributes(
+            layer.file.as_ref().unwrap(),
+            &Limits::default(),
+            &mut |item, it| {
+                if let Item::File { content, .. } = item {
+                    std::io::read_to_string(content).unwrap();
+                }
+                lines.push(format!("{}:{:o}@{}", it.uid, it.mode, it.mtime));
+                Ok(())
+            },
+        );
         read.unwrap();
     }
     assert_eq!(lines.join(" "), "0:644@0 33:644@0 33:644@7 0:644@0 33:644@0 0:755@0 33:4755@7");
@@ -274,4 +278,33 @@ fn the_nodes_select_the_architecture() {
     assert_eq!(crate::architecture(&platforms[..2]).unwrap(), "arm64");
     assert_eq!(crate::architecture(&platforms[2..]).unwrap(), "amd64");
     assert!(matches!(crate::architecture(&platforms), Err(ImageError::MixedNodes(_))));
+}
+
+#[test]
+fn only_a_changed_or_missing_layer_is_converted_again() {
+    let convert = |cache: &mut crate::LayerCache, small: &str| {
+        let mut tree = Tree::new(&Limits::default()).unwrap();
+        tree.apply(&layer(&[&format!("big={}", "x".repeat(9 << 20)), small])[..]).unwrap();
+        let layers = tree.write("shop", Mode::Container, 48, cache).unwrap();
+        layers.iter().filter(|layer| layer.file.is_some()).count()
+    };
+    let cache = &mut Default::default();
+    assert_eq!(["a=1", "a=1", "a=2", "a*2"].map(|small| convert(cache, small)), [2, 0, 1, 1]);
+    cache.retain(&[]);
+    assert_eq!(convert(cache, "a=1"), 2);
+}
+
+#[test]
+fn the_index_of_docker_save_may_list_images_that_the_archive_lacks() {
+    let tar = layer(&["a=1"]);
+    let config = serde_json::json!({ "os": "linux", "architecture": "amd64", "rootfs": { "diff_ids": [sha256(&tar)] } });
+    let index = serde_json::json!({ "manifests": [{ "digest": sha256(b"absent"), "size": 6 }] });
+    let files = [
+        ("index.json", index.to_string().into_bytes()),
+        ("manifest.json", br#"[{"Config": "blobs/c", "Layers": ["blobs/l"]}]"#.to_vec()),
+        ("blobs/c", config.to_string().into_bytes()),
+        ("blobs/l", gzip(&tar)),
+    ];
+    let archive = archive_of(files.map(|(name, bytes)| (name.to_owned(), bytes)));
+    assert_eq!(load_archive(&archive, "amd64").unwrap(), ["a=1"]);
 }

@@ -25,12 +25,15 @@ pub struct DeployArguments {
     #[arg(default_value = ".")]
     pub folder: PathBuf,
     /// Set the NAME=VALUE lines of this file, or of standard input with -, together with the new
-    /// release; the file is never packed
+    /// release; the file is never packed. In a Compose project, it replaces .env
     #[arg(long, value_name = "FILE")]
     pub env_file: Option<PathBuf>,
     /// Run this OCI image, from an archive or a registry, instead of building the directory
     #[arg(long, value_name = "FILE|REFERENCE")]
     pub image: Option<String>,
+    /// With --dry-run in a Compose project: also print values and arguments
+    #[arg(long, requires = "dry_run")]
+    pub show_secrets: bool,
     #[command(flatten)]
     pub variant: Variant,
     #[command(flatten)]

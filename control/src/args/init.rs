@@ -28,7 +28,7 @@ pub struct InitArguments {
     /// Include the services of this Compose profile; can be repeated
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
-    /// Build the main app from this Dockerfile
+    /// Build the app from this Dockerfile, unless --compose names a project
     #[arg(long, value_name = "FILE")]
     pub dockerfile: Option<String>,
     /// Ignore Compose files and Dockerfiles, and build from source

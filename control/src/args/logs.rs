@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::render::time::parse_time;
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(after_help = "Examples:\n  \
     ctl logs photos\n  \
     ctl logs -f lb\n  \
@@ -50,7 +50,7 @@ pub struct LogsArguments {
     /// Do not mask the values in query strings; not available to viewers
     #[arg(long, requires = "requests")]
     pub show_query: bool,
-    /// An app, or control, dns, lb, cdn, web, db, queue, worker, cache or files
+    /// An app, APP/SERVICE, or control, dns, lb, cdn, web, db, queue, worker, cache or files
     #[arg(value_name = "APP|ROLE")]
     pub target: String,
 }

@@ -17,7 +17,7 @@ use super::{ChangeOptions, Patience};
     ctl run shop -- python manage.py dumpdata > dump.json"
 )]
 pub struct RunArguments {
-    /// App name
+    /// App name, or APP/SERVICE in a Compose project
     pub app: String,
     /// Program and arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]

@@ -37,6 +37,10 @@ pub async fn run(
     arguments: RunArguments,
 ) -> Result<Exit, Trouble> {
     let RunArguments { app, argv, no_tty, local } = arguments;
+    let (app, service) = match app.split_once('/') {
+        Some((app, service)) => (app.to_owned(), Some(service.to_owned())),
+        None => (app, None),
+    };
     if local {
         return Box::pin(local::run(screen, client, &app, &argv)).await;
     }
@@ -44,7 +48,7 @@ pub async fn run(
     let mut session = Session::new(argv, !no_tty && terminal::is_interactive())?;
     let mut signals = Signals::catch()
         .map_err(|error| Trouble::internal("signals cannot be forwarded", error))?;
-    let request = mutation::request(Change::Run { app, program });
+    let request = mutation::request(Change::Run { app, program, service });
     let mut submitted = pin!(submit(screen, client, &request));
     let answer = tokio::select! {
         answer = &mut submitted => answer?,

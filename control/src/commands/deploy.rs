@@ -1,5 +1,6 @@
 //! `ctl deploy`: packs a folder, uploads the bundle, and deploys it.
 
+pub(super) mod compose;
 pub(super) mod project;
 mod variant;
 
@@ -13,7 +14,6 @@ use rung_proto::api::{Change, ReleaseSource};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 
-pub use self::project::run;
 use super::deploy_env::{self, SKIPPED_VARIABLES};
 use crate::args::DeployArguments;
 use crate::client::Client;
@@ -21,13 +21,26 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
 use crate::{closed_ports, env_file, meter, supersede};
 
+pub async fn run(
+    screen: &Screen,
+    client: impl FnOnce() -> Result<Client, Failure>,
+    arguments: DeployArguments,
+) -> Result<Exit, Trouble> {
+    match compose::Deploy::read(&arguments)? {
+        Some(project) if arguments.options.dry_run => project.show(screen, arguments.show_secrets),
+        Some(project) => Box::pin(project.run(screen, &client()?, &arguments)).await,
+        None => project::run(screen, &client()?, arguments).await,
+    }
+}
+
 async fn deploy_app(
     screen: &Screen,
     client: &Client,
     arguments: DeployArguments,
     set: BTreeMap<String, String>,
 ) -> Result<Exit, Trouble> {
-    let DeployArguments { folder: path, env_file, image, variant, unsaved, options } = arguments;
+    let DeployArguments { folder: path, env_file, image, variant, unsaved, options, .. } =
+        arguments;
     let selected = variant::select(&path, &variant, image.is_some())?;
     let variant::Selected { folder, rung_toml, notes } = &selected;
     notes.iter().for_each(|note| screen.note(&clean(note)));

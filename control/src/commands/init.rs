@@ -77,12 +77,16 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
     let project = Project::read(&folder, source)?;
     let (detected, empty) = (detect(&project, Config::new(&domain)), Config::new(&domain));
     let hints = detected.as_ref().unwrap_or(&empty);
-    let declared = declared::read(arguments, &folder, &project, &name, hints)?;
-    let mut config = match &declared {
-        Some(declared) => declared::detect_source(declared, &project, &domain).transpose()?,
-        None => Some(detected?),
-    };
-    if let Some(config) = config.as_mut().filter(|config| !config.is_runnable()) {
+    let mut report = Report { name: name.clone(), ..Report::default() };
+    let repository =
+        declared::Repository { arguments, folder: &folder, project: &project, config: hints };
+    if let Some(manifest) = repository.manifest(&mut report)? {
+        report.create(&folder, MANIFEST, &manifest)?;
+        report.suggest_deploy(&arguments.folder, false);
+        return Ok(report);
+    }
+    let mut config = detected?;
+    if !config.is_runnable() {
         let apps = nested_apps(&project);
         if let ([directory], false) = (apps.as_slice(), source.has(MANIFEST)) {
             let folder = arguments.folder.join(directory);
@@ -97,26 +101,15 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
             }
             return Ok(report);
         }
-        explain_missing_command(&apps, config);
+        explain_missing_command(&apps, &mut config);
     }
-    let Some(mut config) = config else {
-        let mut report = Report { name, ..Report::default() };
-        let manifest = declared::write(declared.unwrap_or_default(), "", &folder, &mut report)?;
-        report.create(&folder, MANIFEST, &manifest)?;
-        report.suggest_deploy(&arguments.folder, false);
-        return Ok(report);
-    };
-    let mut manifest = config.manifest(&name);
+    let manifest = config.manifest(&name);
     parse_manifest(&manifest).map_err(|error| {
         Failure::new(Code::Usage, "the generated rung.toml would be invalid")
             .because(error.message)
             .next("check --domain, and the names and commands in the Procfile")
     })?;
 
-    let mut report = Report { name, ..Report::default() };
-    if let Some(declared) = declared {
-        manifest = declared::write(declared, &manifest, &folder, &mut report)?;
-    }
     let is_new_app = report.create(&folder, MANIFEST, &manifest)?;
     if is_new_app {
         for (path, text) in &config.files {

@@ -19,6 +19,7 @@ pub async fn run(
     client: &Client,
     wanted: &LogsArguments,
 ) -> Result<Exit, Trouble> {
+    let wanted = &select_service(wanted.clone());
     let (query, filters) = (base_query(wanted), filters(wanted));
     let path = format!("/api/v1/logs/search?{query}{filters}");
     let mut records = match client.lines::<LogRecord>(&path).await {
@@ -40,6 +41,19 @@ pub async fn run(
         }
     }
     Ok(Exit::Done)
+}
+
+/// Turns `APP/SERVICE` into a search for that service's lines.
+fn select_service(wanted: LogsArguments) -> LogsArguments {
+    let Some((app, service)) = wanted.target.split_once('/').filter(|_| !wanted.requests) else {
+        return wanted;
+    };
+    let prefix = regex::escape(&rung_bundle::manifest::project::log_prefix(service));
+    let pattern = wanted.grep.as_deref().unwrap_or_default();
+    let rest = pattern
+        .strip_prefix('^')
+        .map_or_else(|| format!(".*(?:{pattern})"), |it| format!("(?:{it})"));
+    LogsArguments { target: app.to_owned(), grep: Some(format!("^{prefix}{rest}")), ..wanted }
 }
 
 async fn run_on_older_node(screen: &Screen, client: &Client, query: &str) -> Result<Exit, Trouble> {

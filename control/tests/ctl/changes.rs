@@ -146,7 +146,8 @@ async fn exit_5_when_a_precondition_refuses() {
     }
     let state = world.fake.state();
     assert_eq!(state.changes[0].if_index, Some(41));
-    let wanted = Change::Rollback { app: "photos".to_owned(), release: Some(3) };
+    let wanted =
+        Change::Rollback { app: "photos".to_owned(), release: Some(3), accept_data_loss: false };
     assert_eq!(state.changes[0].change, wanted);
 }
 
@@ -210,7 +211,10 @@ async fn each_command_asks_for_its_change() {
         ),
         (vec!["restart", "photos"], Change::Restart { app: photos() }),
         (vec!["app", "rm", "photos"], Change::RemoveApp { app: photos() }),
-        (vec!["rollback", "photos"], Change::Rollback { app: photos(), release: None }),
+        (
+            vec!["rollback", "photos"],
+            Change::Rollback { app: photos(), release: None, accept_data_loss: false },
+        ),
         (
             vec!["env", "unset", "photos", "LOG"],
             Change::SetEnv { app: photos(), set: [].into(), unset: vec!["LOG".to_owned()] },

@@ -50,7 +50,8 @@ async fn output_is_byte_exact_and_arguments_stay_out_of_the_change() {
     assert_eq!(output.status.code(), Some(42));
     assert_eq!(output.stdout, b"\xff\x1b[1m\r\n\0");
     assert_eq!(output.stderr, b"no line feed");
-    let expected = Change::Run { app: "photos".to_owned(), program: "sh".to_owned() };
+    let expected =
+        Change::Run { app: "photos".to_owned(), program: "sh".to_owned(), service: None };
     assert_eq!(world.fake.state().changes[0].change, expected);
 }
 

@@ -138,7 +138,8 @@ async fn only_an_explicit_cancel_interrupts_a_release_command() {
 
 #[tokio::test]
 async fn a_rollback_during_a_deploy_only_cancels_it() {
-    let rollback = |release| Change::Rollback { app: "photos".to_owned(), release };
+    let rollback =
+        |release| Change::Rollback { app: "photos".to_owned(), release, accept_data_loss: false };
     let no_earlier = Failure::new(Code::Precondition, "photos has no release before 1");
     for response in [busy(), Script::Refuse(no_earlier)] {
         let (world, _) = with_running("deploy", response).await;

@@ -19,8 +19,11 @@ fuzz_target!(|input: &[u8]| {
         1 => entry_list(&String::from_utf8_lossy(input)),
         _ => archive(input),
     };
-    for layer in result.and_then(|tree| tree.write("app", Mode::Container)).unwrap_or_default() {
-        let read = inspect(layer.file, &LIMITS);
+    for layer in result
+        .and_then(|tree| tree.write("app", Mode::Container, 48, &mut Default::default()))
+        .unwrap_or_default()
+    {
+        let read = inspect(layer.file.as_ref().unwrap(), &LIMITS);
         assert!(matches!(read, Ok(_) | Err(ArchiveError::TooLarge { .. })), "{read:?}");
     }
 });

@@ -17,7 +17,6 @@ mod citus_commands;
 mod citus_faults;
 mod citus_sessions;
 mod clocks;
-mod compose;
 mod core_threads;
 mod crowds;
 mod dashboard;

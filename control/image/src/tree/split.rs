@@ -6,16 +6,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom};
 
 use ring::digest::{SHA256, digest};
 use rung_bundle::layer::MARKER;
 use rung_bundle::writer::Writer;
 use rung_proto::Digest;
 
-use super::{Kind, Tree};
+use super::{Kind, Node, Tree};
 use crate::entries::split;
-use crate::{ImageError, Mode};
+use crate::{ImageError, LayerCache, Mode};
 
 /// Smaller ranges are not cut.
 const MIN_RANGE_BYTES: u64 = 8 << 20;
@@ -31,7 +31,8 @@ pub struct Layer {
     pub digest: Digest,
     /// The compressed size.
     pub bytes: u64,
-    pub file: File,
+    /// `None` if it was not converted again.
+    pub file: Option<File>,
 }
 
 /// A file, a link or an empty directory.
@@ -44,25 +45,35 @@ struct Leaf<'a> {
 }
 
 impl Tree {
-    /// Writes the tree as layers of `app`.
+    /// Writes the tree as at most `max` layers of `app`.
     ///
     /// # Errors
     /// When a layer exceeds the limits, or the disk fails.
-    pub fn write(mut self, app: &str, mode: Mode) -> Result<Vec<Layer>, ImageError> {
+    pub fn write(
+        mut self,
+        app: &str,
+        mode: Mode,
+        max: usize,
+        cache: &mut LayerCache,
+    ) -> Result<Vec<Layer>, ImageError> {
         self.remove(MARKER, usize::MAX);
         self.link_programs();
         let (leaves, mut layers) = (self.leaves(), Vec::new());
-        let max = if mode == Mode::Legacy { 1 } else { rung_bundle::manifest::Image::MAX_LAYERS };
         for range in partition(&leaves, max) {
-            let layer = self.write_layer(app, range, mode)?;
+            let input = format!("{app} {mode:?} {}", self.hash(range).map_err(ImageError::Spool)?);
+            let written = cache
+                .get_or(input.as_bytes(), |_| Ok(vec![self.write_layer(app, range, mode)?]))?;
             // A large file of zeros passes the limit on the ratio only together with other files.
             if weight(range) > LARGE_RANGE_BYTES
                 && range.len() < leaves.len()
-                && rung_bundle::inspect(&layer.file, &self.limits).is_err()
+                && written
+                    .iter()
+                    .flat_map(|it| &it.file)
+                    .any(|it| rung_bundle::inspect(it, &self.limits).is_err())
             {
                 return Ok(vec![self.write_layer(app, &leaves, mode)?]);
             }
-            layers.push(layer);
+            layers.extend(written);
         }
         Ok(layers)
     }
@@ -94,16 +105,40 @@ impl Tree {
         leaves
     }
 
-    fn write_layer(&self, app: &str, range: &[Leaf<'_>], mode: Mode) -> Result<Layer, ImageError> {
+    /// The leaves with their parents.
+    fn entries(&self, range: &[Leaf<'_>]) -> Vec<(&String, &Node)> {
         let mut paths = BTreeSet::new();
         for mut path in range.iter().map(|leaf| leaf.path) {
             while !path.is_empty() && paths.insert(path) {
                 path = split(path).0;
             }
         }
+        paths.into_iter().filter_map(|path| self.nodes.get_key_value(path)).collect()
+    }
+
+    /// Many times faster than compressing the range.
+    fn hash(&self, range: &[Leaf<'_>]) -> std::io::Result<blake3::Hash> {
+        let mut hasher = blake3::Hasher::new();
+        for (path, node) in self.entries(range) {
+            hasher.update(format!("{path:?} {:?}", node.attributes).as_bytes());
+            match node.kind {
+                Kind::Directory => hasher.update(b"/"),
+                Kind::Symlink(ref target) => hasher.update(format!("> {target:?}").as_bytes()),
+                Kind::File { offset, size, executable } => {
+                    (&self.spool).seek(SeekFrom::Start(offset))?;
+                    hasher
+                        .update(format!("{size} {executable}").as_bytes())
+                        .update_reader((&self.spool).take(size))?
+                }
+            };
+        }
+        Ok(hasher.finalize())
+    }
+
+    fn write_layer(&self, app: &str, range: &[Leaf<'_>], mode: Mode) -> Result<Layer, ImageError> {
         let mut file = tempfile::tempfile().map_err(ImageError::Spool)?;
         let mut writer = Writer::layer(&file, app, &self.limits)?;
-        for (path, node) in paths.into_iter().filter_map(|path| self.nodes.get_key_value(path)) {
+        for (path, node) in self.entries(range) {
             if mode == Mode::Container {
                 writer.with(node.attributes);
             }
@@ -118,7 +153,7 @@ impl Tree {
         }
         let (digest, bytes) = writer.finish()?;
         file.rewind().map_err(ImageError::Spool)?;
-        Ok(Layer { digest, bytes, file })
+        Ok(Layer { digest, bytes, file: Some(file) })
     }
 }
 

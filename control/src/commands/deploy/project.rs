@@ -25,14 +25,6 @@ pub struct Project {
     pub shared: BTreeSet<String>,
 }
 
-impl std::fmt::Display for Project {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        writeln!(f, "# `ctl deploy` deploys these in order.\nmanifests = {:?}", self.manifests)?;
-        writeln!(f, "# Generated secrets that have one value in all apps.")?;
-        writeln!(f, "shared = {:?}", Vec::from_iter(&self.shared))
-    }
-}
-
 struct App {
     path: PathBuf,
     manifest: Manifest,

@@ -166,6 +166,23 @@ counter!(
     OperationId
 );
 
+impl InstanceId {
+    /// IDs come from a counter, which never reaches these bits.
+    const PORT_SHIFT: u32 = 48;
+
+    /// Identifies one port of a container, as the target of a connection.
+    #[must_use]
+    pub fn at_port(self, port: u16) -> Self {
+        Self(self.0 | u64::from(port) << Self::PORT_SHIFT)
+    }
+
+    /// Reverses [`InstanceId::at_port`].
+    pub fn split_port(self) -> (Self, Option<u16>) {
+        let port = (self.0 >> Self::PORT_SHIFT) as u16;
+        (Self(self.0 & ((1 << Self::PORT_SHIFT) - 1)), Some(port).filter(|port| *port != 0))
+    }
+}
+
 /// A BLAKE3 hash: the address of a stored bundle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);

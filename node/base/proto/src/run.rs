@@ -17,10 +17,28 @@ pub const MAX_FRAME_BYTES: usize = 1 << 20;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum RunKind {
-    Build { platform: String },
+    Build {
+        platform: String,
+    },
     Release,
-    Cron { name: String },
+    Cron {
+        name: String,
+    },
     Console,
+    /// A console in a service of a Compose project. Since format 19.
+    ServiceConsole {
+        name: String,
+    },
+}
+
+impl RunKind {
+    pub fn is_console(&self) -> bool {
+        matches!(self, Self::Console | Self::ServiceConsole { .. })
+    }
+
+    pub fn service(&self) -> Option<&str> {
+        if let Self::ServiceConsole { name } = self { Some(name) } else { None }
+    }
 }
 
 impl fmt::Display for RunKind {
@@ -29,7 +47,7 @@ impl fmt::Display for RunKind {
             RunKind::Build { .. } => f.write_str("the build"),
             RunKind::Release => f.write_str("the release command"),
             RunKind::Cron { name } => write!(f, "the cron job {name}"),
-            RunKind::Console => f.write_str("the command"),
+            RunKind::Console | RunKind::ServiceConsole { .. } => f.write_str("the command"),
         }
     }
 }

@@ -21,6 +21,7 @@ mod files;
 mod image;
 mod limits;
 mod metrics;
+pub mod project;
 mod proxy;
 mod random;
 mod reader;
@@ -37,7 +38,7 @@ pub use cache::{Cache, CacheScope, Eviction};
 pub use db::{Consistency, Db, TransactionPool};
 pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
 pub use files::Files;
-pub use image::{Container, Healthcheck, Image};
+pub use image::{Container, Healthcheck, Image, signal};
 pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
 pub use proxy::Proxy;
@@ -147,6 +148,8 @@ pub struct Manifest {
     /// The key `sandbox`. Older nodes reject it even if it is `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Box<project::Project>>,
 }
 
 impl Manifest {
@@ -171,7 +174,7 @@ impl Manifest {
     /// How a deploy replaces the web processes (`None`) or the workers of a name.
     pub fn strategy(&self, process: Option<&str>) -> Strategy {
         match process {
-            _ if self.volume.is_some() => Strategy::Replace,
+            _ if self.mounts_volume(process) => Strategy::Replace,
             None => self.web.strategy,
             Some(name) => self.workers.get(name).map(|it| it.strategy).unwrap_or_default(),
         }
@@ -183,7 +186,9 @@ impl Manifest {
             RunKind::Build { .. } => self.build.as_ref()?.limits,
             RunKind::Release => self.release.as_ref().map_or(runs::RELEASE_DEFAULTS, |t| t.limits),
             RunKind::Cron { name } => self.cron.get(name)?.task.limits,
-            RunKind::Console => self.run.unwrap_or(runs::CONSOLE_DEFAULTS),
+            RunKind::Console | RunKind::ServiceConsole { .. } => {
+                self.run.unwrap_or(runs::CONSOLE_DEFAULTS)
+            }
         })
     }
 
@@ -201,7 +206,8 @@ impl Manifest {
 
     /// The queues that the app needs, if any.
     pub fn queues(&self) -> Option<Queue> {
-        self.queue.or_else(|| (!self.workers.is_empty()).then(Queue::default))
+        self.queue
+            .or_else(|| (!self.workers.is_empty() && self.project.is_none()).then(Queue::default))
     }
 
     /// Its bucket, if the cluster stores it.
@@ -234,6 +240,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.project.is_some() => project::Project::FORMAT,
             _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
             _ if self.db.is_some_and(|db| db.transaction_reads) => 19,
             _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
@@ -360,6 +367,7 @@ struct RawManifest {
     cron: runs::RawCronJobs,
     run: Option<runs::RawRun>,
     image: Option<image::RawImage>,
+    project: Option<project::Project>,
     volume: Option<volume::RawVolume>,
     db: Option<db::RawDb>,
     cache: Option<cache::RawCache>,
@@ -425,7 +433,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let reader = Reader(text);
     reader.read(&raw.name, |name| check_name(name))?;
     let whole = |message: &str| ManifestError { line: None, message: message.to_owned() };
-    let has_background = !raw.worker.is_empty() || !raw.cron.is_empty();
+    let has_background = !raw.worker.is_empty() || !raw.cron.is_empty() || raw.project.is_some();
     let has_static = raw.files.is_some();
     let is_private = raw.web.as_ref().is_some_and(|web| web.get_ref().private == Some(true));
     let (domain, aliases) = match &raw.domain {
@@ -461,6 +469,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     });
     let mut manifest = Manifest {
         bucket: None,
+        project: None,
         volume: None,
         has_new_units,
         has_strategy_key,
@@ -494,6 +503,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         manifest.bucket = Some(bucket::bucket(reader, raw, &hosts, has_image)?);
     }
     manifest.volume = raw.volume.map(|raw| volume::volume(reader, &raw, &manifest)).transpose()?;
+    raw.project.map(|project| manifest.add_project(project)).transpose()?;
     manifest.check_shared_static()?;
     manifest.check_service()?;
     Ok(manifest)

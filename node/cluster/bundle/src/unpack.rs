@@ -195,9 +195,12 @@ fn write_item(
             {
                 file.set_modified(time).map_err(error)?;
             }
-            // Never set-user-ID: the file still belongs to the node.
-            let mode = mode(0o777, if executable { DIRECTORY_MODE } else { FILE_MODE });
-            rustix::fs::fchmod(&file, mode).map_err(|e| error(e.into()))?;
+            // First, so that a set-user-ID file never belongs to the node.
+            if let Some((uid, gid)) = owner.of(attributes.uid, attributes.gid) {
+                std::os::unix::fs::fchown(&file, Some(uid), Some(gid)).map_err(error)?;
+            }
+            let mode = mode(0o6777, if executable { DIRECTORY_MODE } else { FILE_MODE });
+            return rustix::fs::fchmod(&file, mode).map_err(|e| error(e.into()));
         }
     }
     let Some((uid, gid)) = owner.of(attributes.uid, attributes.gid) else { return Ok(()) };

@@ -7,6 +7,7 @@ pub mod databases;
 pub mod formats;
 pub mod instances;
 pub mod placement;
+mod projects;
 pub mod regions;
 pub mod rollout;
 pub(crate) mod runs;

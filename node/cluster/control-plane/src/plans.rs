@@ -31,6 +31,7 @@ mod maintenance;
 mod nodes;
 mod operators;
 pub(crate) mod previews;
+mod projects;
 mod recovery;
 mod regions;
 mod registrar;
@@ -90,10 +91,14 @@ pub fn plan(
         Change::Deploy { .. } | Change::DeployWithEnv { .. } => {
             deploy::deploy(prepared, state, view)
         }
-        Change::Run { app, program } => runs::console(app, program, state, view),
+        Change::Run { app, program, service } => {
+            runs::console(app, program, service.as_deref(), state, view)
+        }
         Change::RunCron { app, name } => runs::cron(app, name, state, view),
         Change::CancelOperation { id } => runs::cancel(*id, state),
-        Change::Rollback { app, release } => apps::rollback(app, *release, state, view),
+        Change::Rollback { app, release, accept_data_loss } => {
+            apps::rollback(app, *release, *accept_data_loss, state, view)
+        }
         Change::SetEnv { app, .. } => apps::set_env(app, prepared, state, view),
         Change::Restart { app } => restart::restart(app, prepared, state, view),
         Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),

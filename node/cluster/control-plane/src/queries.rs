@@ -3,6 +3,7 @@
 
 pub mod bindings;
 pub mod capacity;
+pub mod containers;
 pub(crate) mod cpu;
 pub mod databases;
 pub(crate) mod growth;

@@ -65,6 +65,7 @@ mod limits;
 pub mod name_servers;
 pub mod operation;
 pub mod passwords;
+pub(crate) mod projects;
 pub mod regions;
 pub mod release_history;
 pub mod restore;

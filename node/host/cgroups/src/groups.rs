@@ -120,7 +120,8 @@ impl Groups {
         lock(&self.state).unenforced = unenforced;
     }
 
-    pub(crate) fn dirs(&self) -> impl Iterator<Item = &Path> {
+    /// One directory in each hierarchy.
+    pub fn dirs(&self) -> impl Iterator<Item = &Path> {
         self.unified.iter().chain(&self.v1).map(PathBuf::as_path)
     }
 

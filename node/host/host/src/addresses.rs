@@ -9,6 +9,8 @@ use crate::settings::Settings;
 /// The ports of load balancers, which the URLs of other roles name too.
 pub const HTTP_PORT: PortSpec = PortSpec::public(8080);
 pub const HTTPS_PORT: PortSpec = PortSpec::public(8443);
+/// The services of a Compose project reach the cache here.
+pub const MEMCACHED_PORT: PortSpec = PortSpec::loopback(11211);
 const MESH: PortSpec = PortSpec::private(7400);
 const ADMIN: PortSpec = PortSpec::private(7401);
 

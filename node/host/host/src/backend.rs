@@ -269,7 +269,10 @@ impl Backend for NodeBackend {
                 .ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
             let mut all = Vec::new();
             for (names, retained) in [(current, false), (kept, true)] {
-                let names = names.cloned().into_iter().flatten();
+                let is_own = |it: &(String, u64)| {
+                    !it.0.starts_with(rung_bundle::manifest::project::SEALED_PREFIX)
+                };
+                let names = names.cloned().into_iter().flatten().filter(is_own);
                 all.extend(names.map(|(name, set_at_ms)| EnvName { name, set_at_ms, retained }));
             }
             Ok(all)

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom;
 use rung_bundle::Manifest;
+use rung_bundle::manifest::project::SEALED_PREFIX;
 use rung_control_plane::State;
 use rung_control_plane::bindings::bound_roles;
 use rung_control_plane::command::Environment;
@@ -107,8 +108,20 @@ impl AppEnvironment<'_> {
     /// The variables for one process of the app.
     pub fn for_process(&self, instance: InstanceId) -> Environment {
         let mut variables = self.secrets.variables.clone();
-        variables.extend(self.provided(instance, |_| true));
+        // The services of a project use the names and logins that it declares.
+        if self.manifest.is_none_or(|it| it.project.is_none()) {
+            variables.retain(|name, _| !name.starts_with(SEALED_PREFIX));
+            variables.extend(self.provided(instance, |_| true));
+        }
         variables
+    }
+
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.secrets.variables.get(name).map(String::as_str)
+    }
+
+    pub fn password(&self, role: Role) -> Option<&str> {
+        self.secrets.passwords.get(&role).map(String::as_str)
     }
 
     fn provided(&self, instance: InstanceId, is_wanted: fn(Role) -> bool) -> Environment {

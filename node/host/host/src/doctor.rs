@@ -93,6 +93,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     }
     findings.extend(isolation_finding(&state, view));
     findings.extend(rung_control_plane::sandbox::finding(&state, view));
+    findings.extend(rung_control_plane::containers::finding(&state, view));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));
     let timing = node.settings.timing();
     for link in node.mesh.peers() {

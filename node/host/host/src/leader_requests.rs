@@ -6,6 +6,7 @@ mod backups;
 mod dns;
 mod operators;
 mod passwords;
+mod projects;
 mod restores;
 mod retry;
 

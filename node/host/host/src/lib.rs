@@ -62,7 +62,7 @@ pub mod timing;
 mod top;
 pub mod traces;
 
-pub use addresses::{Addresses, HTTP_PORT, HTTPS_PORT, PortSpec};
+pub use addresses::{Addresses, HTTP_PORT, HTTPS_PORT, MEMCACHED_PORT, PortSpec};
 pub use backend::NodeBackend;
 pub use bootstrap::Start;
 pub use certificates::renewal_ms;

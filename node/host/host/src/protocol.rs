@@ -101,6 +101,8 @@ pub const STREAM_RUN: StreamKind = StreamKind(10);
 pub const STREAM_VOLUME: StreamKind = StreamKind(30);
 /// A blob of a bucket.
 pub const STREAM_FILES: StreamKind = StreamKind(11);
+/// A connection to a port of a Compose service.
+pub const STREAM_SERVICE: StreamKind = StreamKind(12);
 
 /// What a joiner says to a seed, before it has an identity.
 #[derive(Clone, Debug, Serialize, Deserialize)]

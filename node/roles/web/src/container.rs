@@ -1,128 +1,120 @@
-//! Runs an image in its own user, network and PID namespaces.
-//!
-//! The exec helper mounts the same view as for any image. It then becomes root of the new user
-//! namespace, which is the app's user on the node, and stays as the parent of PID 1: it relays
-//! connections and runs the health check. This file is the node's side.
+//! Decides whether an image runs as a container, and what that container reaches.
 
-mod account;
-pub(crate) mod command;
-mod namespaces;
-mod network;
-mod supervisor;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use rung_bundle::manifest::project::Completion;
+use rung_bundle::manifest::{Container, UrlPart};
+use rung_isolation::{ContainerRequest, Link, Peers, Routes};
+use rung_proto::InstanceId;
 
-use rung_bundle::manifest::Container;
-use rustix::process::Signal;
-use serde::{Deserialize, Serialize};
+use crate::role::Shared;
+use crate::{InstanceSpec, WebRole, procfs};
 
-pub(crate) use supervisor::run;
+/// The variables in which roles provide their addresses.
+const STORES: [&str; 6] =
+    ["CACHE_URL", "CDN_URL", "DATABASE_URL", "FILES_LOCAL_ENDPOINT", "QUEUE_URL", "REDIS_URL"];
 
-use crate::cgroups::Groups;
-use crate::launch::Launch;
-use crate::procfs::Stat;
-use crate::sandbox::Support;
-use crate::{UserPolicy, WebRole, family};
+pub(crate) type FindPeers = Box<dyn Fn(&InstanceSpec) -> Option<Arc<dyn Peers>> + Send + Sync>;
 
-/// In an instance's private directory. It holds [`HEALTHY`] or the problem.
-const HEALTH_FILE: &str = "health";
-const HEALTHY: &str = "healthy";
-
-/// Why a node runs containers as plain images.
+/// Why a container does not start, or gets no requests.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unsupported {
-    #[error("{0}")]
-    Sandbox(String),
-    #[error("pasta is missing; install the package passt, and restart rungd")]
-    NoPasta,
-    #[error("cannot open /dev/net/tun: {0}")]
-    Tun(io::Error),
-    #[error("cannot create a user namespace with 65536 IDs: {0}")]
-    Namespace(io::Error),
-}
-
-/// Returns the path of `pasta` if this node can run containers. Blocks.
-pub(crate) fn probe(user: UserPolicy, sandbox: &Support) -> Result<PathBuf, Unsupported> {
-    let (UserPolicy::PerApp { first, .. }, None) = (user, sandbox.error()) else {
-        return Err(Unsupported::Sandbox(sandbox.error().unwrap_or_default()));
-    };
-    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
-    let pasta = std::env::split_paths(&path).map(|it| it.join("pasta")).find(|it| it.is_file());
-    let pasta = pasta.ok_or(Unsupported::NoPasta)?;
-    fs::File::open("/dev/net/tun").map_err(Unsupported::Tun)?;
-    namespaces::create(first).map_err(Unsupported::Namespace)?;
-    Ok(pasta)
+pub(crate) enum ContainerError {
+    #[error("[image] hosts needs the variable {0}")]
+    Unset(String),
+    #[error(
+        "nothing listens on port {0} in the container; if the app uses another, set `[web] port`"
+    )]
+    NotListening(u16),
+    #[error("port {0} is open only on the container's loopback; make the server listen on 0.0.0.0")]
+    LoopbackOnly(u16),
 }
 
 impl WebRole {
-    /// Why this node cannot honor `[image] container = true`.
+    /// Why this node cannot run containers.
     pub fn container_error(&self) -> Option<String> {
-        self.shared.pasta.as_ref().err().map(ToString::to_string)
+        self.shared.isolator.container_error().map(ToString::to_string)
+    }
+
+    /// Whether this node has the files of a container. Blocks.
+    pub fn has_run_containers(&self) -> bool {
+        self.shared.releases.has_container_layers()
+    }
+
+    /// The address of a running container, whatever its health.
+    pub fn container_ip(&self, id: InstanceId) -> Option<IpAddr> {
+        *self.shared.gates.borrow().get(&id)?.container_ip.borrow()
+    }
+
+    /// Sets how the services of a project reach each other. Only the first call has an effect.
+    pub fn connect_services(
+        &self,
+        peers: impl Fn(&InstanceSpec) -> Option<Arc<dyn Peers>> + Send + Sync + 'static,
+    ) {
+        self.shared.peers.get_or_init(|| Box::new(peers));
     }
 }
 
-#[derive(Serialize, Deserialize, Debug)]
-pub(crate) struct Spec {
-    pub settings: Container,
-    pasta: PathBuf,
-    /// The address of a web process on the node, and its port in the container.
-    published: Option<(SocketAddr, u16)>,
-    routes: network::Routes,
-}
-
-impl Spec {
-    /// `None` unless the process runs as a container.
-    pub fn new(launch: &Launch, port: Option<u16>, groups: &Groups) -> io::Result<Option<Self>> {
-        let Launch { shared, spec, .. } = launch;
-        let (Some(settings), Ok(pasta)) = (spec.manifest.container(), &shared.pasta) else {
-            return Ok(None);
-        };
-        let fixed = spec.manifest.web.port;
-        Ok(Some(Self {
-            settings: settings.clone(),
-            pasta: pasta.clone(),
-            published: port.map(|port| ((shared.config.host, port).into(), fixed.unwrap_or(port))),
-            routes: network::Routes::new(spec, settings, groups)?,
-        }))
+impl Shared {
+    /// A release that does not require its container keeps the form in which it has run here.
+    pub fn is_container(&self, spec: &InstanceSpec) -> bool {
+        let Some(settings) = spec.manifest.container() else { return false };
+        let is_unpacked =
+            |is_mapped| spec.layers.iter().all(|it| self.releases.has(*it, is_mapped));
+        settings.is_required
+            || is_unpacked(true)
+            || self.isolator.container_error().is_none() && !is_unpacked(false)
     }
 }
 
-/// The problem that the supervisor of a web process reports. Blocks.
-pub(crate) fn health_problem(private: &Path) -> Option<String> {
-    let report = fs::read(private.join(HEALTH_FILE)).unwrap_or_default();
-    match String::from_utf8_lossy(&report).trim() {
-        HEALTHY => None,
-        "" => Some("the container has not completed its first health check".to_owned()),
-        problem => Some(problem.to_owned()),
+pub(crate) fn request(
+    shared: &Shared,
+    spec: &InstanceSpec,
+    settings: &Container,
+    port: Option<u16>,
+) -> Result<ContainerRequest, ContainerError> {
+    let (manifest, mut settings, mut routes) =
+        (&spec.manifest, settings.clone(), Routes::default());
+    let address_in = |value: &str| UrlPart::Address.of(value).unwrap_or_else(|| value.to_owned());
+    let stores = STORES.into_iter().filter(|_| spec.service.is_none());
+    for variable in manifest.links().map(|(name, _)| name.as_str()).chain(stores) {
+        let local = spec.env.get(variable).and_then(|it| address_in(it).parse::<SocketAddr>().ok());
+        let local = local.filter(|it| it.ip().is_loopback() && !routes.local.contains(it));
+        routes.local.extend(local);
     }
+    for (name, port, variable) in &settings.hosts {
+        let value = spec.env.get(variable).or(manifest.env.get(variable));
+        let value = value.ok_or_else(|| ContainerError::Unset(variable.clone()))?;
+        routes.hosts.insert((name.clone(), *port), address_in(value));
+    }
+    routes.peers = shared.peers.get().and_then(|find| find(spec));
+    let mut options = spec.service.as_ref().map(|it| it.options.clone()).unwrap_or_default();
+    if spec.run.is_some() {
+        // The service's name leads to its running instance.
+        (options.completion, options.own_names) = (Completion::Restart, Vec::new());
+    }
+    // An image's check is meant for its server, not for the other processes that share the image.
+    settings
+        .healthcheck
+        .take_if(|_| spec.run.is_some() || port.is_none() && spec.service.is_none());
+    Ok(ContainerRequest { settings, options, port, routes })
 }
 
-/// Asks a container to stop. The kernel drops a signal for which PID 1 has no handler. In that
-/// case it goes to the commands of a shell, and any other program is killed.
-pub(crate) fn stop(supervisor: u32, processes: &[Stat], signal: i32) {
-    let read = |pid: u32, file| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-    let init = processes.iter().filter(|it| it.parent == supervisor).find_map(|process| {
-        let status = read(process.pid, "status")?;
-        let is_init = status.lines().any(|it| it.starts_with("NSpid:") && it.ends_with("\t1"));
-        is_init.then_some((*process, status))
-    });
-    let (Some((init, status)), 1..=64) = (init, signal) else {
-        return family::send(processes, Signal::KILL);
-    };
-    let is_handled = (status.lines().filter_map(|line| line.split_once(":\t")))
-        .filter(|(name, _)| matches!(*name, "SigBlk" | "SigIgn" | "SigCgt"))
-        .any(|(_, mask)| {
-            u64::from_str_radix(mask, 16).is_ok_and(|it| (it >> (signal - 1)) & 1 == 1)
-        });
-    // While an init such as tini waits for signals, its masks do not show them.
-    let may_wait = read(init.pid, "syscall").is_none_or(|call| {
-        call.starts_with("running") || call.starts_with(&format!("{} ", libc::SYS_rt_sigtimedwait))
-    });
-    match crate::command::own(init.pid, processes) {
-        own if !is_handled && own.len() > 1 => family::send(&own, namespaces::signal(signal)),
-        _ if is_handled || may_wait => family::send(&[init], namespaces::signal(signal)),
-        _ => family::send(&[init], Signal::KILL),
+/// Checks that the node can reach the port of a starting container. Returns whether that needed a
+/// new relay. Blocks.
+pub(crate) fn locate_server(
+    link: &Link,
+    port: u16,
+    may_relay: bool,
+) -> Result<bool, ContainerError> {
+    let mut listeners = link.sockets();
+    listeners.retain(|it| it.state == procfs::LISTEN && it.local.port() == port);
+    if listeners.is_empty() {
+        return Err(ContainerError::NotListening(port));
     }
+    if listeners.iter().any(|it| !it.local.ip().is_loopback()) {
+        return Ok(false);
+    }
+    let relayed = may_relay.then(|| link.relay_to_loopback(port).ok());
+    relayed.flatten().ok_or(ContainerError::LoopbackOnly(port))
 }

@@ -3,9 +3,6 @@
 //! The exec helper mounts them in the app's namespace, which the node never enters. It sends each
 //! FUSE device over a socket, and touches no mount before the node has replied that it is served.
 
-mod helper;
-mod seed;
-
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -14,24 +11,18 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use rung_bundle::Bucket;
+use rung_isolation::directories::{MOUNT_TIMEOUT, MountSpec};
 use rung_proto::{Failure, InstanceId};
 use rung_runtime::TaskSet;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
-
-pub(crate) use helper::{Cause, Mounted, create_path, mount, path_of};
 
 use crate::instance::InstanceSpec;
 use crate::logs::{self, AppLog, LogLine, Source};
 use crate::procfs;
-
-/// How long a helper may take to mount all directories.
-const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves a shared directory until the returned value is dropped. It may block.
 pub type ServeDirectory = Arc<dyn Fn(MountedDirectory) -> Result<Server, Failure> + Send + Sync>;
@@ -50,15 +41,6 @@ pub struct MountedDirectory {
     pub scratch: PathBuf,
     /// Writes a line into the app's log. It may block.
     pub log: Arc<dyn Fn(String) + Send + Sync>,
-}
-
-/// What the helper mounts.
-#[derive(Serialize, Deserialize, Debug)]
-pub(crate) struct MountSpec {
-    /// As in the manifest.
-    pub dirs: Vec<String>,
-    /// The abstract address at which the node receives the devices.
-    socket: String,
 }
 
 /// Waits for the helper of one process.

@@ -73,7 +73,9 @@ pub(crate) fn environment(
     is_container: bool,
 ) -> Result<Variables, EnvError> {
     let mut env = defaults(spec, paths, user_name);
-    env.retain(|name, _| !is_container || name == "PATH" || name == "LANG");
+    env.retain(|name, _| {
+        !is_container || name == "PATH" || name == "LANG" && spec.service.is_none()
+    });
     env.extend(spec.manifest.env.clone());
     let build = spec.manifest.build.as_ref();
     let is_visible = |name: &String| {
@@ -98,7 +100,7 @@ pub(crate) fn environment(
             set("RUNG_FIRST_BUILD", "1".to_owned());
         }
     }
-    if let Some(port) = port {
+    if let Some(port) = port.filter(|_| spec.service.is_none()) {
         set("PORT", spec.manifest.web.port.filter(|_| is_container).unwrap_or(port).to_string());
         set("HOST", if is_container { "0.0.0.0".to_owned() } else { config.host.to_string() });
     }

@@ -27,6 +27,7 @@ pub(crate) struct Activity {
 #[derive(Debug)]
 pub(crate) struct Gate {
     door: watch::Sender<Door>,
+    pub container_ip: watch::Sender<Option<std::net::IpAddr>>,
     streams: AtomicUsize,
     responses: AtomicU64,
     /// A counter that rises while a load balancer on this node waits for a response.
@@ -42,6 +43,7 @@ impl Gate {
     pub fn new() -> Self {
         Self {
             door: watch::channel(Door::Closed).0,
+            container_ip: watch::Sender::default(),
             streams: AtomicUsize::new(0),
             responses: AtomicU64::new(0),
             waits: AtomicU64::new(0),

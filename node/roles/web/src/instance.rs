@@ -33,7 +33,7 @@ use operation::{Operation, OperationId};
 use probe::CheckError;
 use resources::{LimitEvents, Resources};
 pub(crate) use spec::Goal;
-pub use spec::{BuildContext, InstanceSpec, RunSpec};
+pub use spec::{BuildContext, InstanceSpec, RunSpec, ServiceSpec};
 
 /// A worker does not listen. It counts as healthy when it has run for this long.
 const WORKER_WARM_UP: Duration = Duration::from_secs(1);
@@ -150,6 +150,9 @@ fn policy(node: &Policy, spec: &InstanceSpec) -> Policy {
             policy.work_timeout = Some(Duration::from_millis(worker.drain_timeout_ms));
         }
     }
+    if let Some(service) = &spec.service {
+        policy.term_grace = service.stop_timeout;
+    }
     policy
 }
 
@@ -260,6 +263,9 @@ impl Instance {
                     self.last.add(std::iter::once(problem.as_str()));
                     self.signal(Signal::KILL).await;
                 }
+                if let Err(warning @ CheckError::Relayed) = &result {
+                    self.note(warning.to_string());
+                }
                 let failed = u64::from(result.is_err());
                 self.shared.counters.failed_checks.fetch_add(failed, Ordering::Relaxed);
                 let hook_error =
@@ -327,6 +333,7 @@ impl Instance {
     /// Writes a line from Rung into the app's log.
     fn note(&self, text: String) {
         let Some(log) = self.log.clone() else { return };
+        let text = self.spec.log_prefix() + &text;
         let line =
             LogLine { at_ms: logs::now_ms(), instance: self.spec.id, source: Source::Rung, text };
         tokio::task::spawn_blocking(move || log.append(vec![line]));
@@ -339,6 +346,8 @@ impl Instance {
     /// Updates the gate and then the status, so that a healthy instance always has an address.
     fn report(&mut self) {
         let (state, address) = (self.lifecycle.state(), self.address());
+        let container = self.running.as_ref().and_then(|it| it.family.container.as_ref());
+        self.gate.container_ip.send_replace(container.map(|it| it.link.ip().into()));
         self.gate.set(match (state, address) {
             (InstanceState::Healthy, Some(address)) => Door::Open(address),
             (InstanceState::Draining, _) => Door::Draining,

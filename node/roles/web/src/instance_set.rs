@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rung_proto::soft::InstanceState;
 use rung_proto::{Digest, InstanceId};
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -19,6 +19,9 @@ use crate::run;
 
 /// How long an instance may take to kill its processes when the set stops or crashes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long containers can lack outbound traffic after a reload of the firewall.
+const NETWORK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The instances that the node must run. It is the set's input, so it survives a crash of the set.
 #[derive(Default)]
@@ -66,6 +69,8 @@ impl Desired {
 
 enum InstanceSetMessage {
     DesiredChanged,
+    NetworkCheckDue,
+    NetworkChecked,
     InstanceFinished(InstanceId),
     /// Nothing runs any more as the user of the app whose last instance this was.
     UserReleased(InstanceId),
@@ -75,6 +80,7 @@ struct InstanceSet {
     shared: Arc<Shared>,
     desired: watch::Receiver<Desired>,
     members: BTreeMap<InstanceId, Member>,
+    network_check: Timer,
     /// The retained apps as of the last garbage collection.
     collected: Option<BTreeMap<String, Vec<Digest>>>,
 }
@@ -93,7 +99,13 @@ pub(crate) fn spec(shared: Arc<Shared>, desired: watch::Receiver<Desired>) -> Ch
         cx.watch(desired.clone(), || InstanceSetMessage::DesiredChanged);
         cx.notify(InstanceSetMessage::DesiredChanged);
         let (shared, desired) = (Arc::clone(&shared), desired.clone());
-        InstanceSet { shared, desired, members: BTreeMap::new(), collected: None }
+        InstanceSet {
+            shared,
+            desired,
+            members: BTreeMap::new(),
+            collected: None,
+            network_check: cx.timer(|| InstanceSetMessage::NetworkCheckDue),
+        }
     })
 }
 
@@ -112,6 +124,16 @@ impl Actor for InstanceSet {
                     self.collect_releases(cx);
                 }
             }
+            InstanceSetMessage::NetworkCheckDue => {
+                let shared = Arc::clone(&self.shared);
+                let check = off_thread(move || {
+                    if let Err(error) = shared.isolator.maintain_network() {
+                        tracing::warn!(%error, "containers may have no outbound traffic");
+                    }
+                });
+                cx.pipe(check.map(|()| InstanceSetMessage::NetworkChecked));
+            }
+            InstanceSetMessage::NetworkChecked => self.schedule_network_check(),
             InstanceSetMessage::InstanceFinished(id) => {
                 self.finish(id, cx).await;
                 self.reconcile(cx);
@@ -162,6 +184,13 @@ impl InstanceSet {
         });
         for (id, (spec, goal)) in desired {
             self.members.entry(id).or_insert_with(|| start(&self.shared, spec, goal, cx));
+        }
+        self.schedule_network_check();
+    }
+
+    fn schedule_network_check(&self) {
+        if self.members.values().any(|member| member.spec.manifest.container().is_some()) {
+            self.network_check.set_at_most(NETWORK_CHECK_INTERVAL);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Starting the process of an instance or a run.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +10,17 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_bundle::owners::Ownership;
 use rung_cgroups::Owner;
-use rung_proto::InstanceId;
+use rung_isolation::{ExecSpec, Hostname, Network, Request, Sandbox};
 use rustix::process::Signal;
 use tokio::process::Child;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::builtin::Builtin;
 use crate::cause::LastWords;
-use crate::cgroups::Groups;
 use crate::directories::Receiver;
 use crate::environment::{Paths, environment};
-use crate::exec::ExecSpec;
 use crate::family::Family;
-use crate::hostname::Hostname;
 use crate::instance::{InstanceSpec, off_thread};
 use crate::logs::{self, AppLog, LogLine, Source};
 use crate::ports::PortLease;
@@ -83,6 +81,9 @@ pub(crate) async fn prepare(
             "release {release} was not built for the platform of {node}; deploy again"
         ));
     }
+    if let Some(error) = shared.isolator.container_error().filter(|_| shared.is_container(spec)) {
+        return Err(format!("{node} cannot run containers: {error}"));
+    }
     let owner = match shared.user_of(&spec.app).await? {
         Some((uid, _)) if shared.is_container(spec) => Ownership::Mapped(uid),
         owner => Ownership::Single(owner),
@@ -105,9 +106,11 @@ impl Launch {
             self.test(test, Some(lease.port)).await?;
             self.shared.set_passed(self.spec.digest);
         }
-        let port = self.spec.process.is_none().then_some(lease);
+        let port = self.spec.takes_requests().then_some(lease);
         let number = port.as_ref().map(|lease| lease.port);
-        let program = self.spec.document_root().map(|root| Program::Php(root.to_owned()));
+        let program = self.spec.document_root().map(|root| Builtin::Php(root.to_owned()).into());
+        let program =
+            self.spec.service.as_ref().map(|it| Program::Arguments(it.command.clone())).or(program);
         let (family, child) = self.start(self.spec.command(), program, number).await?;
         Ok(Running { family, port, child: Some(child) })
     }
@@ -120,7 +123,7 @@ impl Launch {
 
     async fn test(&self, command: &str, port: Option<u16>) -> Result<(), String> {
         let (family, mut child) = self.start(command, None, port).await?;
-        let captures = capture(&self.shared, &mut child, self.spec.id, &self.log, &self.last);
+        let captures = capture(&self.shared, &mut child, &self.spec, &self.log, &self.last);
         let ended = timeout(TEST, child.wait()).await;
         let oom = self.report_oom_kills(&family).await.map(|warning| format!("{warning}; "));
         family.signal(Signal::KILL);
@@ -165,62 +168,50 @@ impl Launch {
         let worker = spec.process.as_deref().filter(|_| view.is_some());
         let worker =
             worker.or(is_container.then_some(if spec.run.is_some() { "run" } else { "web" }));
-        let host = if is_container { Ipv4Addr::LOCALHOST.into() } else { shared.config.host };
-        let hostname = worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, host));
+        let address = shared.config.host;
+        let hostname = match spec.service.as_ref().and_then(|it| it.options.hostname.clone()) {
+            Some(name) => Some(Hostname { name, address }),
+            None => worker.map(|worker| Hostname::new(&spec.app, worker, spec.id, address)),
+        };
         let listening = Receiver::listen(spec, user)
             .map_err(|error| format!("its shared directories cannot be prepared: {error}"))?;
         let (mounts, receiver) = listening.unzip();
         // Held until the process is recorded, so that a freeze cannot miss it.
         let volume = crate::volume::attach(self, user).await.map_err(|error| error.to_string())?;
         let (volume, _barrier) = volume.unzip();
-        let groups = self.make_groups(process.port).await;
-        let isolation = shared.sandbox.prepare(spec, user, &groups).map_err(|error| {
-            groups.remove();
-            error.to_string()
-        })?;
         // A node that joined after the deploy was not part of its warning.
         let is_reported = spec.manifest.is_sandboxed() && spec.run.is_none();
-        if let Some(error) = shared.sandbox.error().filter(|_| is_reported) {
+        if let Some(error) = shared.isolator.sandbox_error().filter(|_| is_reported) {
             self.note(format!("the sandbox is not enforced: {error}")).await;
         }
-        if let (Some(_), Err(error)) = (spec.manifest.container(), &shared.pasta) {
-            self.note(format!("the image does not run as a container: {error}")).await;
+        if spec.manifest.container().is_some() && !is_container {
+            let why = shared
+                .isolator
+                .container_error()
+                .map_or("deploy again".to_owned(), ToString::to_string);
+            self.note(format!("the image does not run as a container: {why}")).await;
         }
-        let container = container::Spec::new(self, process.port, &groups).map_err(|error| {
-            groups.remove();
-            error.to_string()
-        })?;
         let exec = ExecSpec {
-            parent: std::process::id(),
             user,
             dir: paths.app,
             view,
             mounts,
             volume,
             hostname,
-            isolation,
-            groups,
-            max_tasks: Some(shared.cgroups.app_tasks()),
-            below_node: rung_sched::is_prioritized(),
             command: process.command,
             program: process.program,
             terminal,
             env,
             open_files: shared.config.open_files,
             entrypoint: spec.manifest.container().map(|it| it.entrypoint.clone()),
-            container,
+            ..ExecSpec::default()
         };
-        let child = shared.spawner.launch(&shared.config.exec_helper, &exec).await;
-        let child = child.map_err(|error| {
-            exec.groups.remove();
-            format!("its process cannot be started: {error}")
-        })?;
-        let pid = child.id().ok_or("its process exited immediately")?;
+        let request = self.request(exec, process.port).map_err(|error| error.to_string())?;
+        let (family, child) =
+            shared.isolator.start(request).await.map_err(|error| error.to_string())?;
         if let Some(receiver) = receiver {
-            shared.directories.start(receiver, pid, Arc::clone(&self.log));
+            shared.directories.start(receiver, family.pid, Arc::clone(&self.log));
         }
-        let mut family = Family::new(pid, exec.groups, &exec.env);
-        family.stop_signal = exec.container.map(|it| it.settings.stop_signal);
         let family = Arc::new(family);
         let record = {
             let (shared, id, family) = (Arc::clone(shared), spec.id, Family::clone(&family));
@@ -230,35 +221,50 @@ impl Launch {
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))
             .map_err(|error| format!("its process cannot be recorded: {error}"))?;
+        for warning in family.groups().unenforced() {
+            self.note(warning).await;
+        }
         Ok((family, child))
     }
 
-    /// Creates the cgroups of a process, with its limits and, if it has a port, the bind hook.
-    async fn make_groups(&self, port: Option<u16>) -> Groups {
-        let app = self.spec.app.clone();
-        let owner = if self.spec.run.is_some() { Owner::Run(app) } else { Owner::App(app) };
-        let mut groups = Groups::new(self.shared.cgroups.make(owner, self.spec.limits()));
-        let web = &self.spec.manifest.web;
-        if self.shared.is_container(&self.spec) {
-            // Its listeners are in its own network namespace.
-        } else if let Some(port) = port.filter(|_| !web.allow_public_listen) {
-            groups.redirect_listeners(SocketAddr::new(self.shared.config.host, port), web.port);
-        } else if port.is_none()
-            && self.spec.worker().is_some()
-            && self.spec.manifest.is_sandboxed()
+    /// Selects the isolation of a process.
+    fn request(
+        &self,
+        exec: ExecSpec,
+        port: Option<u16>,
+    ) -> Result<Request, container::ContainerError> {
+        let Self { shared, spec, .. } = self;
+        let (web, is_sandboxed) = (&spec.manifest.web, spec.manifest.is_sandboxed());
+        let loopback = |port| SocketAddr::new(shared.config.host, port);
+        let network = match (spec.manifest.container().filter(|_| shared.is_container(spec)), port)
         {
+            (Some(settings), _) => {
+                let port = port.map(|assigned| web.port.unwrap_or(assigned));
+                Network::Container(Box::new(container::request(shared, spec, settings, port)?))
+            }
+            (None, Some(port)) if !web.allow_public_listen => {
+                Network::Redirected(loopback(port), web.port)
+            }
             // Apps on other machines could reach a wildcard address.
-            groups.redirect_listeners(SocketAddr::new(self.shared.config.host, 0), None);
-        }
-        for warning in groups.unenforced() {
-            self.note(warning).await;
-        }
-        groups
+            (None, None) if spec.worker().is_some() && is_sandboxed => {
+                Network::Redirected(loopback(0), None)
+            }
+            (None, _) => Network::Node,
+        };
+        let sandbox = match (is_sandboxed, spec.requires_sandbox) {
+            (false, _) => Sandbox::Off,
+            (true, false) => Sandbox::On,
+            (true, true) => Sandbox::Required,
+        };
+        let app = spec.app.clone();
+        let owner = if spec.run.is_some() { Owner::Run(app) } else { Owner::App(app) };
+        Ok(Request { exec, owner, limits: spec.limits(), sandbox, network })
     }
 
     /// Writes a line from Rung into the app's log.
     pub async fn note(&self, text: String) {
         let (log, instance) = (Arc::clone(&self.log), self.spec.id);
+        let text = self.spec.log_prefix() + &text;
         let line = LogLine { at_ms: logs::now_ms(), instance, source: Source::Rung, text };
         off_thread(move || log.append(vec![line])).await;
     }
@@ -325,15 +331,33 @@ impl Launch {
 pub(crate) fn capture(
     shared: &Shared,
     child: &mut Child,
-    id: InstanceId,
+    spec: &InstanceSpec,
     log: &Arc<AppLog>,
     last: &LastWords,
 ) -> Vec<oneshot::Receiver<()>> {
     let out = child.stdout.take().map(|pipe| {
-        run_capture(shared, logs::capture(pipe, Source::Stdout, id, Arc::clone(log), last.clone()))
+        run_capture(
+            shared,
+            logs::capture(
+                pipe,
+                Source::Stdout,
+                (spec.id, spec.log_prefix()),
+                Arc::clone(log),
+                last.clone(),
+            ),
+        )
     });
     let err = child.stderr.take().map(|pipe| {
-        run_capture(shared, logs::capture(pipe, Source::Stderr, id, Arc::clone(log), last.clone()))
+        run_capture(
+            shared,
+            logs::capture(
+                pipe,
+                Source::Stderr,
+                (spec.id, spec.log_prefix()),
+                Arc::clone(log),
+                last.clone(),
+            ),
+        )
     });
     out.into_iter().chain(err).collect()
 }

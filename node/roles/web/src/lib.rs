@@ -9,51 +9,35 @@
 //! argument, from committed state. It does not understand HTTP beyond its own
 //! health checks.
 
-mod bind_hook;
-mod bpf;
+mod builtin;
 mod cause;
-mod cgroups;
 mod check;
-mod command;
 mod container;
-mod descriptors;
 mod directories;
 mod disk;
 mod environment;
-mod exec;
-mod family;
-mod folders;
 mod gate;
 pub mod health;
 pub mod health_h2c;
 pub mod home_page;
-mod hostname;
-mod image_root;
 mod instance;
 mod instance_set;
 mod launch;
 pub mod lifecycle;
 pub mod logs;
-mod mounts;
 mod packages;
 mod php;
 mod ports;
-mod process;
-pub mod procfs;
-mod program;
 pub mod relay;
 mod releases;
 pub mod retained;
 mod role;
 mod run;
 mod sandbox;
-mod shell_words;
 mod terminal;
 pub mod unsaved;
 mod usage;
-mod user_namespace;
 mod users;
-mod view;
 pub mod volume;
 mod warnings;
 
@@ -63,15 +47,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use rung_isolation::{family, folders, process, program, view};
 use rung_proto::{Digest, Failure, NodeId};
 
+pub use builtin::exec_app;
 pub use check::{has_remote_styles, page_assets, page_links, page_resources};
 pub use directories::{MountedDirectory, ServeDirectory};
-pub use exec::{EXEC_ARGUMENT, exec_app};
-pub use instance::{BuildContext, InstanceSpec, RunSpec};
+pub use instance::{BuildContext, InstanceSpec, RunSpec, ServiceSpec};
 pub use lifecycle::Policy;
 pub use logs::{AppLog, Follow, Followed, LogLine};
 pub use role::{Metrics, WebError, WebRole, make_room};
+pub use rung_isolation::{EXEC_ARGUMENT, procfs};
 pub use users::UserPolicy;
 pub use warnings::limit_warnings;
 

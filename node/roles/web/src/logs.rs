@@ -293,7 +293,7 @@ pub(crate) fn now_ms() -> u64 {
 pub(crate) async fn capture(
     mut pipe: impl AsyncRead + Unpin,
     source: Source,
-    instance: InstanceId,
+    (instance, prefix): (InstanceId, String),
     log: Arc<AppLog>,
     last: LastWords,
 ) {
@@ -312,6 +312,7 @@ pub(crate) async fn capture(
         }
         if !lines.is_empty() {
             last.add(lines.iter().map(|line| line.text.as_str()));
+            lines.iter_mut().for_each(|line| line.text.insert_str(0, &prefix));
             let log = Arc::clone(&log);
             // Fails only when the runtime ends.
             let _ = tokio::task::spawn_blocking(move || log.append(lines)).await;

@@ -119,6 +119,7 @@ impl Drop for Quiet<'_> {
 pub(crate) async fn relay(
     mut stream: MeshStream,
     gate: &Gate,
+    port: Option<u16>,
     long_lived: bool,
     counters: &RelayCounters,
 ) {
@@ -128,7 +129,8 @@ pub(crate) async fn relay(
         stream.abort(REFUSED);
         return;
     };
-    let Some(instance) = connect(address).await else {
+    let Some(instance) = connect((address.ip(), port.unwrap_or(address.port())).into()).await
+    else {
         add(&counters.unreachable, 1);
         stream.abort(UNREACHABLE);
         return;

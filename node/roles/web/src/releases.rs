@@ -55,8 +55,7 @@ impl Releases {
         let mut usage = self.turn(digest).lock_owned().await;
         let started = *usage.requested.insert(Instant::now());
         let valid_until = || Some(started + started.elapsed() * VERIFICATION_VALIDITY);
-        let suffix = if matches!(owner, Ownership::Mapped(_)) { MAPPED } else { "" };
-        let target = self.dir.join(format!("{digest}{suffix}"));
+        let target = self.path(digest, matches!(owner, Ownership::Mapped(_)));
         match fs::symlink_metadata(&target) {
             Ok(found)
                 if owner
@@ -113,6 +112,20 @@ impl Releases {
             tracing::error!(%digest, first, files = paths.len(), "repaired a damaged release");
         }
         Ok(turn)
+    }
+
+    fn path(&self, digest: Digest, is_mapped: bool) -> PathBuf {
+        self.dir.join(format!("{digest}{}", if is_mapped { MAPPED } else { "" }))
+    }
+
+    /// Whether a layer is unpacked, for a container or for other processes.
+    pub fn has(&self, digest: Digest, is_mapped: bool) -> bool {
+        self.path(digest, is_mapped).exists()
+    }
+
+    pub fn has_container_layers(&self) -> bool {
+        let mut entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().ends_with(MAPPED))
     }
 
     pub fn store(&self) -> Store {

@@ -7,11 +7,12 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rung_bundle::{Owner, Store};
+use rung_isolation::Isolator;
 use rung_proto::run::RunStatus;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Code, Digest, Failure, InstanceId};
@@ -27,11 +28,10 @@ use crate::instance::{InstanceSpec, off_thread};
 use crate::instance_set::{self, Desired};
 use crate::logs::{AppLog, Logs};
 use crate::ports::{PortLease, Ports};
-use crate::process::{self, SessionFile, Spawner};
+use crate::process::{self, SessionFile};
 use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
 use crate::run::{self, Builder, Runs};
-use crate::sandbox::Support;
 use crate::users::{UserPolicy, Users};
 use crate::view::Means;
 use crate::{Drained, Fetch, Publish, WebConfig, retained};
@@ -94,11 +94,8 @@ pub(crate) struct Shared {
     pub logs: Logs,
     pub users: Users,
     pub sessions: SessionFile,
-    pub spawner: Spawner,
-    pub sandbox: Support,
-    /// The network helper of containers, if this node can run them.
-    pub pasta: Result<PathBuf, crate::container::Unsupported>,
-    pub cgroups: &'static rung_cgroups::Cgroups,
+    pub isolator: Isolator,
+    pub peers: OnceLock<crate::container::FindPeers>,
     pub directories: Directories,
     pub volumes: crate::volume::Barriers,
     /// How apps see their folders.
@@ -116,10 +113,6 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub fn is_container(&self, spec: &crate::InstanceSpec) -> bool {
-        spec.manifest.container().is_some() && self.pasta.is_ok()
-    }
-
     pub fn private_dir(&self, id: InstanceId) -> PathBuf {
         self.config.data_dir.join("run").join(id.to_string())
     }
@@ -228,10 +221,10 @@ impl WebRole {
         let opened =
             opening.await.map_err(io::Error::other).map_err(web_error("cannot open", &dir))?;
         let Opened { config, releases, users, sessions, means } = opened?;
-        let spawner = Spawner::start().map_err(web_error("cannot start processes for", &dir))?;
-        let cgroups = rung_cgroups::Cgroups::get();
-        let sandbox = rung_sched::blocking(|| Support::probe(config.user, means, cgroups));
-        let pasta = rung_sched::blocking(|| crate::container::probe(config.user, &sandbox));
+        let first_user =
+            if let UserPolicy::PerApp { first, .. } = config.user { Some(first) } else { None };
+        let isolator =
+            rung_sched::blocking(|| Isolator::probe(&config.exec_helper, &dir, first_user, means));
         let shared = Shared {
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
@@ -243,10 +236,8 @@ impl WebRole {
             releases,
             users,
             sessions,
-            spawner,
-            cgroups,
-            sandbox,
-            pasta,
+            isolator: isolator.map_err(web_error("cannot start processes for", &dir))?,
+            peers: OnceLock::new(),
             means,
             counters: Counters::default(),
             captures: TaskSet::new(),
@@ -307,16 +298,17 @@ impl WebRole {
     /// node connects there itself, and closes idle connections when it lets go:
     /// an instance that drains waits for every connection to end.
     pub fn local_address(&self, id: InstanceId) -> Option<SocketAddr> {
+        let (id, port) = id.split_port();
         let door = self.shared.gates.borrow().get(&id)?.door();
         match door {
-            Door::Open(address) => Some(address),
+            Door::Open(address) => Some((address.ip(), port.unwrap_or(address.port())).into()),
             Door::Closed | Door::Draining => None,
         }
     }
 
     /// Records that an instance has responded to a load balancer on this node, or that one waits.
     pub fn note_response(&self, id: InstanceId, has_responded: bool) {
-        if let Some(gate) = self.shared.gates.borrow().get(&id) {
+        if let Some(gate) = self.shared.gates.borrow().get(&id.split_port().0) {
             if has_responded { gate.note_response() } else { gate.note_waiting() }
         }
     }
@@ -326,17 +318,18 @@ impl WebRole {
     /// runs on the caller's runtime, which drives the stream.
     pub fn serve_stream(&self, header: &Bytes, mut stream: MeshStream) {
         let found = relay::parse_stream_header(header).and_then(|(id, long_lived)| {
+            let (id, port) = id.split_port();
             let gate = Arc::clone(self.shared.gates.borrow().get(&id)?);
-            Some((gate, long_lived))
+            Some((gate, port, long_lived))
         });
-        let Some((gate, long_lived)) = found else {
+        let Some((gate, port, long_lived)) = found else {
             self.shared.counters.relay.refused.fetch_add(1, Ordering::Relaxed);
             stream.abort(relay::REFUSED);
             return;
         };
         let shared = Arc::clone(&self.shared);
         let relay = async move {
-            relay::relay(stream, &gate, long_lived, &shared.counters.relay).await;
+            relay::relay(stream, &gate, port, long_lived, &shared.counters.relay).await;
         };
         self.relays.spawn(relay);
     }

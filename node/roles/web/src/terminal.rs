@@ -4,10 +4,9 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use rung_proto::run::WindowSize;
-use rustix::fs::{Mode, OFlags};
 use rustix::pty::{self, OpenptFlags};
 use rustix::termios::{self, Winsize};
 use tokio::net::unix::pipe;
@@ -42,17 +41,4 @@ impl Window {
         let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
         Ok(termios::tcsetwinsize(&self.0, size)?)
     }
-}
-
-/// Makes a terminal the standard streams of this process. To control it too, the process must lead
-/// a session.
-pub(crate) fn adopt(path: &Path, controls: bool) -> io::Result<()> {
-    let terminal =
-        rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
-    if controls {
-        rustix::process::ioctl_tiocsctty(&terminal)?;
-    }
-    rustix::stdio::dup2_stdin(&terminal)?;
-    rustix::stdio::dup2_stdout(&terminal)?;
-    Ok(rustix::stdio::dup2_stderr(&terminal)?)
 }

@@ -29,6 +29,9 @@ pub enum Change {
         app: String,
         /// For the audit log. The client sends the command when it attaches.
         program: String,
+        /// In a Compose project.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        service: Option<String>,
     },
     /// Runs a cron job now, without changing its schedule.
     RunCron {
@@ -44,6 +47,9 @@ pub enum Change {
     Rollback {
         app: String,
         release: Option<u32>,
+        /// Allows a change of the image of a Compose service that has a volume.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        accept_data_loss: bool,
     },
     /// Sets and removes variables, and restarts the app's processes one by one.
     SetEnv {

@@ -40,7 +40,7 @@ impl Image {
 }
 
 /// The settings of an image that runs in its own user, network and PID namespaces.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Container {
     /// `USER[:GROUP]`, by name or number. Empty for root.
     pub user: String,
@@ -49,6 +49,9 @@ pub struct Container {
     pub stop_signal: i32,
     /// A host name, its port, and the variable with the address that they lead to.
     pub hosts: Vec<(String, u16, String)>,
+    /// Whether it never falls back to a plain image. The leader sets it, since format 19.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_required: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -136,6 +139,7 @@ fn container(reader: Reader<'_>, raw: RawImage) -> Result<Option<Container>, Man
         entrypoint: raw.entrypoint.into_iter().flatten().skip_while(String::is_empty).collect(),
         healthcheck: Some(healthcheck).filter(|it| !it.command.is_empty()),
         stop_signal: reader.optional(&raw.stop_signal, |it| signal(it))?.unwrap_or(15),
+        is_required: false,
         hosts: hosts.collect::<Result<_, _>>()?,
     }))
 }
@@ -152,7 +156,11 @@ fn host(address: &str, variable: &str) -> Result<(String, u16, String), String> 
     }
 }
 
-fn signal(text: &str) -> Result<i32, String> {
+/// The number of a signal on Linux.
+///
+/// # Errors
+/// When there is no such signal.
+pub fn signal(text: &str) -> Result<i32, String> {
     let text = text.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);
     let named = SIGNALS.split(' ').zip(1..).find(|it| it.0 == name).map(|it| it.1);

@@ -20,7 +20,7 @@ const MAX_QUEUES: usize = 64;
 /// AMQP's limit for a queue name.
 const MAX_QUEUE_BYTES: usize = 255;
 const DEFAULT_REPLICAS: u32 = 2;
-const DEFAULT_TARGET_WAIT: Duration = Duration::from_secs(5);
+pub(super) const DEFAULT_TARGET_WAIT: Duration = Duration::from_secs(5);
 const DEFAULT_DRAIN: Duration = Duration::from_secs(600);
 
 /// The queues of an app: one store for all of them.

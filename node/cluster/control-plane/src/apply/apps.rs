@@ -62,6 +62,7 @@ impl Attempt<'_> {
                     );
                 }
                 processes::begin_rollout(&mut app, *release, self.machine.state.format);
+                self.carry_over(&app, dc, *release);
                 app.targets.insert(dc.clone(), *release);
                 self.put_app(app);
                 Ok(())
@@ -180,6 +181,19 @@ impl Attempt<'_> {
                 Ok(())
             }
             _ => refuse(Code::Internal, "the command does not apply to an app"),
+        }
+    }
+
+    /// Makes the instances of unchanged services part of another release, without a restart.
+    fn carry_over(&mut self, app: &AppRecord, dc: &str, release: u32) {
+        let state = &self.machine.state;
+        let here = state
+            .instances_of(&app.name)
+            .filter(|it| state.nodes.get(&it.node).is_some_and(|it| it.dc == dc));
+        let unchanged = here.filter(|it| it.release != release && app.is_unchanged(it, release));
+        for old in Vec::from_iter(unchanged.cloned()) {
+            let new = InstanceRecord { release, env_version: app.env_version_of(release), ..old };
+            self.put(Update::Instance(new.id, Some(Box::new(new))));
         }
     }
 

@@ -54,8 +54,7 @@ impl Attempt<'_> {
             )
             .because(format!("{} joined as {}", node.name, other.id))
             .next(format!(
-                "choose another --name, or run `ctl node rm {}` (`node remove` before ctl 0.5) if \
-                 that machine is permanently lost",
+                "choose another --name, or run `ctl node rm {}` if that machine is permanently lost",
                 node.name
             )));
         }

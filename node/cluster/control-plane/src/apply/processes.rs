@@ -46,7 +46,9 @@ pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, format: u32) {
     let before = app.current.and_then(|current| app.releases.get(&current));
     let before = before.map(|release| release.manifest.clone());
     let has_changed = |before: &Manifest| before.web.instances != manifest.web.instances;
-    let exceeds_volume = manifest.volume.is_some() && (app.web > 1 || app.web_scale.is_some());
+    let exceeds_volume = manifest.volume.is_some()
+        && manifest.project.is_none()
+        && (app.web > 1 || app.web_scale.is_some());
     if !manifest.has_web() || exceeds_volume || before.as_ref().is_some_and(has_changed) {
         (app.web, app.web_scale) = (manifest.web.instances.min, web_scale(manifest, format));
     }

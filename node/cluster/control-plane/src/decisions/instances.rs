@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use rung_proto::NodeId;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 
-use crate::decisions::rollout;
 use crate::decisions::scheduler::processes::{Group, Layout};
+use crate::decisions::{projects, rollout};
 use crate::queries::roles;
 use crate::queries::view::View;
 use crate::state::command::Command;
@@ -159,9 +159,15 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
             surplus.push(seen);
         }
     }
+    if projects::must_wait(app, process, state, view) {
+        commands.extend(
+            surplus.iter().filter(|it| projects::is_displaced(it.record, app)).map(Seen::stop),
+        );
+        return commands;
+    }
     if group.is_exclusive && (is_stopping || !surplus.is_empty()) {
         // They stay while no node could take their replacements, unless they hold a volume.
-        let may_stop = unplaced == 0 || app.uses_volume();
+        let may_stop = unplaced == 0 || app.mounts_volume(process);
         commands.extend(surplus.iter().filter(|_| may_stop).map(Seen::stop));
         return commands;
     }

@@ -25,6 +25,7 @@ use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::command::Command;
 use crate::state::operation::{OperationRecord, StepRecord, StepUpdate, Work};
+use crate::state::projects;
 use crate::state::rollout::{FORMAT, Watch};
 use crate::state::{AppRecord, InstanceRecord, State};
 /// The longest watch, from the first healthy instance on.
@@ -54,6 +55,8 @@ pub(crate) fn add_steps(
     if state.format < FORMAT
         || manifest.web.auto_rollback == Some(false)
         || !(serves_http(manifest) && serves_http(old))
+        || projects::runs_alike(old, manifest, None)
+        || !projects::changed_stateful(old, manifest).is_empty()
         || manifest.is_private() != old.is_private()
     {
         return;

@@ -12,9 +12,9 @@ use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 
 use crate::decisions::scheduler::processes::{Host, Layout, Load};
 use crate::queries::progress::Progress;
-use crate::queries::roles;
 use crate::queries::view::View;
 use crate::queries::volumes::Affinity;
+use crate::queries::{containers, roles};
 use crate::state::command::{Command, RunCommand};
 use crate::state::{AppRecord, NodeRecord, RunRecord, RunStart, State};
 
@@ -86,7 +86,7 @@ fn next(run: &RunRecord, placer: &mut Placer, state: &State, view: &View) -> Opt
         _ if run.is_canceled => finish(run, RunResult::new(RunOutcome::Canceled, "")),
         (Some(node), None) if may_keep(run, node, state, view) => start(run, node, state, view),
         // Its client is attached to that node.
-        (Some(node), None) if run.kind == RunKind::Console => {
+        (Some(node), None) if run.kind.is_console() => {
             let why = format!("{} became unavailable before it started", state.node_name(node));
             finish(run, RunResult::new(RunOutcome::Failed, why))
         }
@@ -214,7 +214,7 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
             // The last builder has the cache.
             RunKind::Build { .. } => builder != Some(*node),
             RunKind::Cron { .. } => is_leader,
-            RunKind::Release | RunKind::Console => false,
+            RunKind::Release | RunKind::Console | RunKind::ServiceConsole { .. } => false,
         };
         let has_release = with_release.contains(node);
         let runs_apps = state.owns(*node, Role::Web) || state.owns(*node, Role::Worker);
@@ -229,7 +229,8 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
     };
     let affinity = Affinity::of_run(run, state).if_up(view);
     let hosts = placer.layout.hosts.iter().filter(|host| {
-        affinity.allows(host.node.id, host.accepts_processes())
+        let is_able = containers::may_run(&release.manifest, host.node.id, state, view);
+        affinity.allows(host.node.id, host.accepts_processes() && is_able)
             && !view.is_broken(host.node.id, Role::Web)
             && fits(&host.node.id)
     });
@@ -269,7 +270,7 @@ fn failure(run: &RunRecord, result: &RunResult) -> Failure {
             .unwrap_or("raise `memory` in its section of rung.toml")
             .to_owned(),
         (_, RunOutcome::TimedOut) => "raise `timeout` in its section of rung.toml".to_owned(),
-        (RunKind::Console, _) => String::new(),
+        _ if kind.is_console() => String::new(),
         _ => format!("`ctl logs {app}` shows its output"),
     };
     Failure::new(Code::AppFailed, format!("{kind} of {app} {}", result.outcome))

@@ -8,9 +8,9 @@ use std::cmp::Reverse;
 use rung_bundle::Manifest;
 use rung_proto::{Code, Failure, NodeId, Role};
 
-use crate::queries::roles;
 use crate::queries::view::View;
 use crate::queries::volumes::{DOWN_MS, require_fence, status};
+use crate::queries::{containers, roles};
 use crate::state::command::Command;
 use crate::state::operation::app_subject;
 use crate::state::restore::RestoreTask;
@@ -35,6 +35,7 @@ pub(crate) fn candidates(
     let roles = roles(manifest);
     let mut nodes = roles::candidates(roles[0], state, view);
     nodes.retain(|node| roles.iter().all(|role| roles::may_keep(node, *role, view)));
+    nodes.retain(|node| manifest.is_none_or(|it| containers::may_run(it, node.id, state, view)));
     let home = state.volumes.get(app).and_then(|it| state.nodes.get(&it.node()?));
     nodes.sort_by_cached_key(|node| {
         let planned = |it: &VolumeRecord| it.incoming.map(|(new, _)| new.node).or(it.node());
@@ -95,7 +96,7 @@ fn next(volume: &VolumeRecord, state: &State, view: &View) -> Option<VolumeComma
     let has_runs = state.active_runs_of(app).any(|run| run.start.is_some());
     let is_mounted = state.instances_of(app).any(|instance| {
         let release = state.apps.get(app).and_then(|it| it.releases.get(&instance.release));
-        release.is_none_or(|it| it.manifest.volume.is_some())
+        release.is_none_or(|it| it.manifest.mounts_volume(instance.process.as_deref()))
     });
     let abort = VolumeCommand::Abort { id };
     match phase {

@@ -23,7 +23,10 @@ pub(super) fn turnover_ms(manifest: &Manifest) -> u64 {
     let workers = manifest.workers.values().map(|worker| worker.drain_timeout_ms);
     let drain = workers.fold(manifest.web.drain_timeout_ms, u64::max);
     let start = u64::try_from(manifest.web.start_timeout().as_millis()).unwrap_or(u64::MAX);
-    start.saturating_add(drain)
+    // Services may start one after the other.
+    let services = manifest.project.iter().flat_map(|it| it.services.values());
+    let in_order: u64 = services.map(|it| it.start_timeout_ms + it.stop_timeout_ms).sum();
+    start.saturating_add(drain).saturating_add(in_order)
 }
 
 /// How long instances of an app may take to drain, replaced ones included.
@@ -130,6 +133,7 @@ pub(super) fn make_current(app: &str, release: u32, state: &State) -> StepRecord
 pub(super) fn rollback(
     name: &str,
     release: Option<u32>,
+    accepts_loss: bool,
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
@@ -159,6 +163,8 @@ pub(super) fn rollback(
         return Err(Failure::new(Code::Precondition, format!("release {release} needs a volume"))
             .next("restore the volume from a backup, or deploy to create an empty one"));
     }
+    super::projects::check(&record.manifest, state, view)?;
+    super::projects::check_rollback(app, &record.manifest, accepts_loss)?;
     refuse_covered_domains(name, &record.manifest, state)?;
     crate::queries::services::check_callers(&record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;

@@ -24,6 +24,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let mut release =
         release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
     crate::queries::services::resolve_links(&mut release.manifest, state)?;
+    crate::queries::containers::settle(&mut release.manifest, state, view);
     let (manifest, app) = (&release.manifest, release.manifest.name.clone());
     let existing = state.apps.get(&app);
     if existing.is_some_and(|app| app.removing) {
@@ -38,6 +39,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     refuse_covered_domains(&app, manifest, state)?;
     crate::queries::services::check_callers(manifest, state)?;
     crate::plans::previews::check(manifest, state)?;
+    super::projects::check(manifest, state, view)?;
     if env.is_none() && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
         return Ok(None);
     }
@@ -81,6 +83,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         let note = Command::Note { kind, message, node: None, app: Some(app.clone()) };
         steps.push(apply(name, vec![note]));
     }
+    steps.extend(super::projects::start(manifest, number, state));
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
     steps.push(make_current(&app, number, state));
     if let Some(existing) = existing {
@@ -135,6 +138,7 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
         // Each deploy of a preview postpones its expiry.
         new.manifest.ttl_ms.is_none()
             && old.digest == new.digest
+            && old.manifest.project == new.manifest.project
             && platforms.iter().all(|it| !old.layers(it).is_empty())
     };
     app.releases.get(&current).is_some_and(is_same)

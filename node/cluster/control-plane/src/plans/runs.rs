@@ -64,13 +64,15 @@ fn operation(kind: &str, summary: String, result: String, step: StepRecord) -> N
 pub(super) fn console(
     app: &str,
     program: &str,
+    service: Option<&str>,
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
     let release = current_release(app, state, view)?;
     let program: String =
         program.chars().filter(|it| !it.is_control()).take(MAX_PROGRAM_CHARS).collect();
-    let step = step(format!("run it in release {release}"), app, release, RunKind::Console);
+    let kind = super::projects::console(find_app(app, state)?, service)?;
+    let step = step(format!("run it in release {release}"), app, release, kind);
     let result = format!("{program} succeeded in {app}");
     Ok(Some(operation("run", format!("run {program} in {app}"), result, step)))
 }

@@ -35,6 +35,15 @@ fn app_of<'a>(name: Option<&str>, state: &'a State) -> Result<&'a AppRecord, Fai
 
 /// The kind of processes that is meant.
 fn process_of<'a>(asked: Option<&'a str>, app: &'a AppRecord) -> Result<Option<&'a str>, Failure> {
+    let project = app.manifest().and_then(|manifest| manifest.project.as_ref());
+    if let Some((name, project)) = asked.zip(project)
+        && let Some(service) = project.services.get(name)
+    {
+        return match service.is_task {
+            true => Err(Failure::new(Code::Usage, format!("{name} runs only during a deploy"))),
+            false => Ok(project.process_of(name)),
+        };
+    }
     let names: Vec<&str> = app.workers.keys().map(String::as_str).collect();
     let has_web = app.manifest().is_some_and(|manifest| manifest.has_web());
     let app = &app.name;
@@ -86,10 +95,18 @@ pub(super) fn processes(asked: &Asked, state: &State, view: &View) -> Result<Pla
             format!("an app has at most {MAX_INSTANCES} instances, not {max}"),
         ));
     }
-    if max > 1 && process.is_none() && app.uses_volume() {
+    if max > 1 && process.is_none() && app.has_single_web_process() {
         return Err(Failure::new(Code::Precondition, format!("{} has a volume", app.name))
             .because("only one web process can use it")
             .next("to run more, move its data to [db] or `[files] dirs`, and remove [volume]"));
+    }
+    let service = app.manifest().and_then(|manifest| manifest.service_of(process));
+    if let Some((name, _)) =
+        service.filter(|(_, it)| !it.volumes.is_empty() && max > it.instances.max(1))
+    {
+        return Err(Failure::new(Code::Precondition, format!("{name} has a volume")).next(
+            "if its instances can share the files, set deploy.replicas in the Compose file",
+        ));
     }
     if min > max {
         return Err(Failure::new(Code::Usage, format!("{min}..{max} is not a valid range")));

@@ -123,7 +123,8 @@ fn a_deploy_without_a_node_for_it_is_refused_before_it_starts_and_says_why() {
     let failure = deploy("notes", 2, &machine, &seen).unwrap_err();
     assert_eq!(failure.code, Code::NoCandidate);
     assert_eq!(failure.why, "n1 is cordoned; n2 is down");
-    let rollback = Change::Rollback { app: "notes".to_owned(), release: Some(1) };
+    let rollback =
+        Change::Rollback { app: "notes".to_owned(), release: Some(1), accept_data_loss: false };
     assert_eq!(planned(&rollback, &machine, &seen), Ok(None));
     // Fewer instances need no node.
     let scale = |count| Change::ScaleWeb { app: None, count };
@@ -157,7 +158,8 @@ fn a_domain_belongs_to_one_app_also_when_an_old_release_comes_back() {
     };
     manifest.domain = "notes.test".to_owned();
     machine.done(Command::PutRelease { app, release, digest, size, manifest });
-    let rollback = Change::Rollback { app: "notes".to_owned(), release: None };
+    let rollback =
+        Change::Rollback { app: "notes".to_owned(), release: None, accept_data_loss: false };
     assert_eq!(refused(&rollback, &machine, &seen), Code::AlreadyExists);
 }
 
@@ -230,12 +232,21 @@ fn what_is_not_there_is_refused() {
     let (machine, seen) = two();
     let refused = |change| refused(&change, &machine, &seen);
     let app = || "shop".to_owned();
-    assert_eq!(refused(Change::Rollback { app: app(), release: None }), Code::NotFound);
+    assert_eq!(
+        refused(Change::Rollback { app: app(), release: None, accept_data_loss: false }),
+        Code::NotFound
+    );
     assert_eq!(refused(Change::RemoveApp { app: app() }), Code::NotFound);
     assert_eq!(refused(Change::Drain { node: node("n9") }), Code::NotFound);
     let notes = "notes".to_owned();
-    assert_eq!(refused(Change::Rollback { app: notes.clone(), release: Some(7) }), Code::NotFound);
-    assert_eq!(refused(Change::Rollback { app: notes, release: None }), Code::Precondition);
+    assert_eq!(
+        refused(Change::Rollback { app: notes.clone(), release: Some(7), accept_data_loss: false }),
+        Code::NotFound
+    );
+    assert_eq!(
+        refused(Change::Rollback { app: notes, release: None, accept_data_loss: false }),
+        Code::Precondition
+    );
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn gaps(state: &State, view: &View) -> Option<String> {
     reasons("the sandbox is not enforced", state, view, |it| it.sandbox_error.as_deref())
 }
 
-fn reasons(
+pub(super) fn reasons(
     what: &str,
     state: &State,
     view: &View,
@@ -68,10 +68,7 @@ pub(crate) fn check(
     if is_sandboxed && state.requires_sandbox(&manifest.name) {
         require(&format!("a token for {}", manifest.name), state, view)?;
     }
-    let what = "the image runs without its users, host names and health check";
-    let container = manifest
-        .container()
-        .and_then(|_| reasons(what, state, view, |it| it.container_error.as_deref()));
+    let container = super::containers::check(manifest, state, view)?;
     let warnings = gaps(state, view).filter(|_| is_sandboxed).into_iter().chain(container);
     Ok(warnings.reduce(|first, second| format!("{first}; {second}")).map(|message| {
         let (kind, app) = ("sandbox".to_owned(), Some(manifest.name.clone()));

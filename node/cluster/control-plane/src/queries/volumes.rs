@@ -1,6 +1,5 @@
 //! The status of volumes, and the nodes to which they bind processes.
 
-use rung_proto::run::RunKind;
 use rung_proto::soft::VolumeStatus;
 use rung_proto::{Code, Failure, NodeId};
 
@@ -28,14 +27,15 @@ pub(crate) enum Affinity {
 }
 
 impl Affinity {
-    pub fn of_app(app: &AppRecord, state: &State) -> Self {
-        if app.uses_volume() { Self::pinned(app, state) } else { Self::Anywhere }
+    pub fn of_process(app: &AppRecord, process: Option<&str>, state: &State) -> Self {
+        if app.mounts_volume(process) { Self::pinned(app, state) } else { Self::Anywhere }
     }
 
     pub fn of_run(run: &RunRecord, state: &State) -> Self {
         let needs_volume = |app: &&AppRecord| {
-            !matches!(run.kind, RunKind::Build { .. })
-                && app.releases.get(&run.release).is_some_and(|it| it.manifest.volume.is_some())
+            app.releases
+                .get(&run.release)
+                .is_some_and(|it| it.manifest.run_mounts_volume(&run.kind))
         };
         let app = state.apps.get(&run.app).filter(needs_volume);
         app.map_or(Self::Anywhere, |app| Self::pinned(app, state))

@@ -24,7 +24,9 @@ fn something(random: &mut Random, world: &World) -> Asked {
             let byte = random.between(1, 9) as u8 + if random.chance(25) { 60 } else { 0 };
             deploy(app, byte, count)
         }
-        4 => plain(Change::Rollback { app: app.to_owned(), release: None }),
+        4 => {
+            plain(Change::Rollback { app: app.to_owned(), release: None, accept_data_loss: false })
+        }
         5 if random.chance(50) => deploy_with_workers(app, 20 + count as u8, count / 2, count),
         5 => set_env(app),
         7 if random.chance(50) => scale_workers(app, count / 2, count),

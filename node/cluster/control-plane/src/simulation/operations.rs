@@ -98,7 +98,7 @@ fn cases() -> Vec<Case> {
         case(
             "rollback",
             vec![deploy("notes", 1, 4), deploy("notes", 2, 4)],
-            plain(Change::Rollback { app: notes(), release: None }),
+            plain(Change::Rollback { app: notes(), release: None, accept_data_loss: false }),
         ),
         case("env", one(), set_env("notes")),
         case("first deploy with workers", vec![], deploy_with_workers("notes", 1, 3, 3)),

@@ -82,6 +82,9 @@ impl ReleaseRecord {
                 self.builds.get(platform).map(|it| it.layers.clone()).unwrap_or_default()
             }
             (None, Some(image)) => image.layers().collect(),
+            (None, None) if self.manifest.project.is_some() => {
+                self.manifest.image_layers().collect()
+            }
             (None, None) => vec![self.digest],
         }
     }
@@ -89,7 +92,7 @@ impl ReleaseRecord {
     /// Every stored bundle and layer that it needs.
     pub fn digests(&self) -> impl Iterator<Item = Digest> {
         let built = self.builds.values().flat_map(|build| build.layers.iter().copied());
-        let image = self.manifest.image.iter().flat_map(|image| image.layers());
+        let image = self.manifest.image_layers();
         std::iter::once(self.digest).chain(image).chain(built)
     }
 }
@@ -213,7 +216,8 @@ impl AppRecord {
     pub fn want(&self, process: Option<&str>) -> u32 {
         match process {
             _ if self.removing || self.is_held(process) => 0,
-            None if self.uses_volume() => self.web.min(1),
+            _ if self.is_task(process) => self.is_deploying().into(),
+            None if self.has_single_web_process() => self.web.min(1),
             None => self.web,
             Some(name) => self.workers.get(name).map_or(0, |worker| worker.want),
         }

@@ -160,7 +160,9 @@ pub(crate) fn restored_app(work: &Work) -> Option<&RestoredApp> {
 impl AppRecord {
     /// Whether a restore keeps its web processes (`None`) or a worker from running.
     pub fn is_held(&self, process: Option<&str>) -> bool {
-        self.restoring || (self.paused && process.is_some())
+        // The web service of a project does not work without the others.
+        let is_project = || self.manifest().is_some_and(|it| it.project.is_some());
+        self.restoring || (self.paused && (process.is_some() || is_project()))
     }
 
     pub(crate) fn fires_cron_jobs(&self) -> bool {

@@ -101,6 +101,17 @@ impl AppRecord {
         let mut numbers = self.current.iter().chain(self.targets.values());
         numbers.any(|it| self.releases.get(it).is_some_and(|it| it.manifest.volume.is_some()))
     }
+
+    /// Whether a process is tied to the volume's node in one of those releases.
+    pub fn mounts_volume(&self, process: Option<&str>) -> bool {
+        let mut numbers = self.current.iter().chain(self.targets.values());
+        numbers.any(|it| self.releases.get(it).is_some_and(|it| it.manifest.mounts_volume(process)))
+    }
+
+    /// A volume allows one web process, unless a Compose project declares more.
+    pub fn has_single_web_process(&self) -> bool {
+        self.uses_volume() && self.target_manifest().is_some_and(|it| it.project.is_none())
+    }
 }
 
 impl State {

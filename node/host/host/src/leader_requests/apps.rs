@@ -22,9 +22,8 @@ impl LeaderRequests {
         bundle: Digest,
         set: &Environment,
     ) -> Result<Prepared, Failure> {
-        let (manifest, size) = self.bundles.manifest(bundle).await?;
-        let layers = manifest.image.as_ref().map(|image| Vec::from_iter(image.layers()));
-        for layer in layers.unwrap_or_default() {
+        let (mut manifest, size) = self.bundles.manifest(bundle).await?;
+        for layer in std::collections::BTreeSet::from_iter(manifest.image_layers()) {
             // Another app's layer would expose its files.
             if self.bundles.layer_owner(layer).await? != manifest.name {
                 return Err(Failure::new(
@@ -39,7 +38,10 @@ impl LeaderRequests {
         verifiers.extend(self.new_verifiers(&manifest.name, orphaned_roles)?);
         let mut variables = self.retained_variables(&manifest.name)?;
         variables.extend(set.clone());
-        let env = self.seal_env(&manifest.name, &variables, &[])?;
+        let env = match &mut manifest.project {
+            Some(project) => self.seal_project(&manifest.name, project, set)?,
+            None => self.seal_env(&manifest.name, &variables, &[])?,
+        };
         let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
         Ok(Prepared { release, env, verifiers, secret: None })
     }

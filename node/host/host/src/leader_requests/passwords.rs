@@ -64,8 +64,11 @@ impl LeaderRequests {
         }
         let (key, mut values) = (self.key()?, BTreeSet::new());
         for sealed in secrets.known_env(app) {
-            values
-                .extend(self.open_encoded::<Environment>(&env_purpose(app), sealed)?.into_values());
+            values.extend(
+                self.open_encoded::<Environment>(&env_purpose(app), sealed)?
+                    .into_iter()
+                    .flat_map(super::projects::secrets_in),
+            );
         }
         for role in Role::ALL {
             for id in passwords::verifier(&state, role, app).into_iter().flat_map(passwords::ids) {

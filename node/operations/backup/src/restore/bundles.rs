@@ -81,6 +81,9 @@ pub(super) async fn repack_all(
         if let Some(image) = &mut release.manifest.image {
             layers.extend(image.more_layers.iter_mut().chain([&mut image.layer]));
         }
+        for service in release.manifest.project.iter_mut().flat_map(|it| it.services.values_mut()) {
+            layers.extend(service.layers.iter_mut().chain(&mut service.files));
+        }
         for layer in layers {
             *layer = fetch(backups, repository, *layer, owner).await?.digest;
         }

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_control_plane::{State, View};
+use rung_host::MEMCACHED_PORT;
 use rung_host::doctor::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_CACHE, service};
@@ -35,7 +36,6 @@ pub const LOGS: LogTargets = (Role::Cache, &["rung_cache", "rung_cache_role", "r
 const REDIS_PORT: PortSpec = PortSpec::loopback(6379);
 /// For clients that expect Redis Cluster.
 const CLUSTER_PORT: PortSpec = PortSpec::loopback(6380);
-const MEMCACHED_PORT: PortSpec = PortSpec::loopback(11211);
 
 /// How long a peer waits for the server of a node that was given the role as it started.
 const START: Duration = Duration::from_secs(6);

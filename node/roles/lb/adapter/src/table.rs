@@ -51,7 +51,6 @@ pub fn routes<'a>(
     }
     let mut apps = Vec::new();
     for app in selected {
-        let mut targets = Vec::new();
         let mut instances = by_app.remove(app.name.as_str()).unwrap_or_default();
         // While a site becomes private, its new instances get no public requests.
         let is_private = state.service(&app.name).is_some();
@@ -59,20 +58,31 @@ pub fn routes<'a>(
             is_private
                 || app.releases.get(&status.release).is_none_or(|it| !it.manifest.is_private())
         });
-        for (told, status) in instances.iter().filter(|(_, status)| status.process.is_none()) {
-            let node = &told.node;
-            // What a node said before it started again is of instances that are gone.
-            let up = *node == me
-                || members.members.get(node).is_some_and(|member| {
-                    member.state.is_active() && member.incarnation == told.incarnation
-                });
-            let Some(record) = state.nodes.get(node).filter(|_| up) else { continue };
-            let place = match *node == me {
-                true => local(status.id).map(|address| Place::Local { address }),
-                false => Some(Place::Remote),
-            };
-            targets.extend(place.and_then(|place| target(status, *node, &record.dc, place)));
-        }
+        let targets_of = |process: Option<&str>, service: Option<&str>, port: u16| {
+            let mut targets = Vec::new();
+            for (told, status) in &instances {
+                // During a rollout, a process can stand for different services.
+                let own = app.service_in(status.release, process).map(|it| it.0);
+                if status.process.as_deref() != process || service.is_some() && own != service {
+                    continue;
+                }
+                let (node, id) = (&told.node, status.id.at_port(port));
+                // What a node said before it started again is of instances that are gone.
+                let up = *node == me
+                    || members.members.get(node).is_some_and(|member| {
+                        member.state.is_active() && member.incarnation == told.incarnation
+                    });
+                let Some(record) = state.nodes.get(node).filter(|_| up) else { continue };
+                let place = match *node == me {
+                    true => local(id).map(|address| Place::Local { address }),
+                    false => Some(Place::Remote),
+                };
+                let found = place.and_then(|place| target(status, *node, &record.dc, place));
+                targets.extend(found.map(|it| Target { id, ..it }));
+            }
+            targets
+        };
+        let mut targets = targets_of(None, None, 0);
         let instance_releases = instance_releases(&instances);
         if rollout::has_standby(app, state) {
             set_standby(&mut targets, |id| instance_releases.get(&id).copied() == app.current);
@@ -81,7 +91,7 @@ pub fn routes<'a>(
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
         let routing = manifest.and_then(|it| it.web.routing.clone()).unwrap_or_default();
-        apps.push(AppRoute {
+        let mut main = AppRoute {
             idle_timeout: manifest.and_then(|manifest| manifest.web.idle_timeout()),
             buffer: manifest.and_then(|manifest| manifest.web.buffer_bytes),
             cached: manifest.is_some_and(|it| it.cdn.is_some()) || has_static_files(app),
@@ -107,9 +117,33 @@ pub fn routes<'a>(
                 burst: rate.requests,
             }),
             ..AppRoute::new(app.name.clone(), domains, targets)
-        });
+        };
+        for project in manifest.iter().flat_map(|it| &it.project) {
+            for (domain, (service, port)) in &project.routes {
+                let targets = targets_of(project.process_of(service), Some(service), *port);
+                apps.push(split_off(&mut main, domain, &format!("{service}:{port}"), targets));
+            }
+        }
+        apps.push(main);
     }
     apps
+}
+
+/// Moves a domain of a Compose project to a route of its own, with the same protections.
+fn split_off(main: &mut AppRoute, domain: &str, port: &str, targets: Vec<Target>) -> AppRoute {
+    let is_moved = |host: &mut String| host == domain || host.strip_prefix("www.") == Some(domain);
+    let domains = main.domains.extract_if(.., is_moved).collect();
+    AppRoute {
+        https_only: main.https_only,
+        has_queue: main.has_queue,
+        idle_timeout: main.idle_timeout,
+        blocked: main.blocked.clone(),
+        trusted_proxies: main.trusted_proxies.clone(),
+        connections_per_ip: main.connections_per_ip,
+        rate: main.rate,
+        maintenance: main.maintenance,
+        ..AppRoute::new(format!("{}/{port}", main.name), domains, targets)
+    }
 }
 
 /// The routes to the buckets that are public in some way. They all lead to `s3`, the S3 server of

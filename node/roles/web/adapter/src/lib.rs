@@ -7,6 +7,7 @@ mod cron;
 mod images;
 mod metrics;
 mod platform;
+mod projects;
 mod reconciler;
 mod releases;
 mod retention;
@@ -40,6 +41,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 use rung_runtime::{ChildSpec, TaskResult};
 use rung_web::{Followed, MountedDirectory, UserPolicy, WebConfig};
 
+pub use crate::projects::login;
 pub use crate::volumes::ranges as volume_ranges;
 pub use crate::worker::WorkerRole;
 
@@ -245,7 +247,7 @@ impl WebRole {
         let here = Arc::downgrade(host);
         let drained: rung_web::Drained = Arc::new(move |spec| {
             let (here, instance) = (Weak::clone(&here), spec.id);
-            let is_worker = spec.process.is_some();
+            let is_worker = !spec.takes_requests();
             let service = spec.manifest.is_private().then(|| spec.app.clone());
             Box::pin(async move {
                 match here.upgrade() {
@@ -260,6 +262,16 @@ impl WebRole {
         let web = web.await.map_err(|error| {
             Failure::new(Code::DiskFailed, "the web role could not start").because(error)
         })?;
+        // The launcher then restores the previous binary, which can still run them.
+        if let Some(error) = web.container_error()
+            && host.soft.mine().upgrade.is_on_trial()
+            && rung_sched::blocking(|| web.has_run_containers())
+        {
+            let what = "this version cannot run the containers of this node";
+            return Err(Failure::new(Code::Precondition, what)
+                .because(error)
+                .next("correct that, and upgrade again"));
+        }
         let platform = rung_sched::blocking(platform::detect);
         // One update: a reported platform implies that `apps_share_user` is set.
         host.soft.update(|mine| {
@@ -280,6 +292,7 @@ impl WebRole {
             }
         })?;
         unsaved::serve(host)?;
+        projects::serve(&role)?;
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);
@@ -314,7 +327,11 @@ impl WebRole {
         let held: BTreeMap<_, _> = mine.instances.iter().map(|it| (it.id, it.held)).collect();
         mine.instances = self.web.status().borrow().clone();
         mine.runs = self.web.runs().borrow().clone();
+        let state = self.host.control.state();
         for instance in &mut mine.instances {
+            // An unchanged service continues as part of a later release.
+            instance.release =
+                state.instances.get(&instance.id).map_or(instance.release, |it| it.release);
             instance.held = held.get(&instance.id).copied().unwrap_or(0);
         }
     }

@@ -61,7 +61,7 @@ impl Actor for Reconciler {
         if !self.filters.update(&self.role, &state, &specs).await {
             self.retry.set(RETRY_DELAY);
         }
-        self.role.web.reconcile(specs);
+        self.role.web.reconcile(specs.into_iter().map(crate::projects::specialize).collect());
         // Only now: the leader counts a drained instance as gone if the node has applied the
         // drain and does not list the instance.
         self.role.host.soft.update(|mine| {
@@ -83,7 +83,7 @@ impl Reconciler {
             // Only a new instance needs variables: a listed one keeps its first specification.
             let mut env = Environment::new();
             if !record.drain && !web.is_listed(record.id) {
-                if release.manifest.volume.is_some()
+                if release.manifest.mounts_volume(record.process.as_deref())
                     && !self.role.volumes.may_start(state, &app.name)
                 {
                     self.retry.set(RETRY_DELAY);
@@ -126,6 +126,7 @@ impl Reconciler {
                 retiring: record.retiring,
                 run: None,
                 volume: self.role.volumes.usable(state, &record.app),
+                service: None,
             });
         }
         specs
@@ -142,8 +143,7 @@ impl Reconciler {
             let Some(release) = release else { continue };
             let mut env = Environment::new();
             if !run.is_canceled && !web.is_listed(run.id) {
-                let needs_volume =
-                    release.manifest.volume.is_some() && !matches!(run.kind, RunKind::Build { .. });
+                let needs_volume = release.manifest.run_mounts_volume(&run.kind);
                 if needs_volume && !self.role.volumes.may_start(state, &run.app) {
                     self.retry.set(RETRY_DELAY);
                     continue;
@@ -185,6 +185,7 @@ impl Reconciler {
                     build,
                 }),
                 volume: self.role.volumes.usable(state, &run.app),
+                service: None,
             });
         }
         specs

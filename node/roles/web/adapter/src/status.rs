@@ -10,7 +10,7 @@ use rung_proto::soft::InstanceState;
 pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
     let record = state.apps.get(name)?;
     let manifest = record.manifest();
-    let workers = record.workers.keys().map(|worker| {
+    let workers = record.workers.keys().filter(|it| !record.is_task(Some(it))).map(|worker| {
         let (instances, healthy) = instances(name, Some(worker), state, view);
         let queues: Vec<_> = record.watched_queues(worker).into_iter().map(str::to_owned).collect();
         Workers {

@@ -36,7 +36,8 @@ impl Instance {
                 self.work = Some(Operation::start(cx, drained));
             }
             Action::AwaitRequests => {
-                let idle = probe::idle(Arc::clone(&self.gate), self.address());
+                let container = self.running.as_ref().and_then(|it| it.family.container.clone());
+                let idle = probe::idle(Arc::clone(&self.gate), self.address(), container);
                 let idle = idle.map(|()| Outcome::Event(Event::Finished));
                 self.work = Some(Operation::start(cx, idle));
             }
@@ -47,8 +48,14 @@ impl Instance {
 
     /// The address of the running web process.
     pub(super) fn address(&self) -> Option<SocketAddr> {
-        let lease = self.running.as_ref()?.port.as_ref()?;
-        Some(SocketAddr::new(self.shared.config.host, lease.port))
+        let running = self.running.as_ref()?;
+        let assigned = running.port.as_ref()?.port;
+        Some(match &running.family.container {
+            Some(container) => {
+                container.link.address(self.spec.manifest.web.port.unwrap_or(assigned))
+            }
+            None => SocketAddr::new(self.shared.config.host, assigned),
+        })
     }
 
     fn prepare(&self, cx: &Context<InstanceMessage>) -> Operation {
@@ -105,7 +112,7 @@ impl Instance {
     /// Captures the output of a new process, and waits for its exit.
     pub(super) fn watch_process(&mut self, mut running: Running, cx: &Context<InstanceMessage>) {
         if let (Some(mut child), Some(log)) = (running.child.take(), &self.log) {
-            self.captures = capture(&self.shared, &mut child, self.spec.id, log, &self.last);
+            self.captures = capture(&self.shared, &mut child, &self.spec, log, &self.last);
             let exit = probe::exit(child, Arc::clone(&running.family));
             self.exit = Some(Operation::start(cx, exit));
         }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_bundle::Manifest;
+use rung_isolation::{Container, HookError};
 use tokio::process::Child;
 
 use super::listeners::Listeners;
 use super::resources::LimitEvents;
 use super::{InstanceSpec, off_thread};
-use crate::bind_hook::HookError;
 use crate::family::Family;
 use crate::gate::Gate;
 use crate::health_h2c::{self, Probe};
@@ -36,6 +36,11 @@ pub(super) enum CheckError {
     HomePage(HomePageError, &'static str),
     #[error("{0}")]
     Container(String),
+    #[error(
+        "warning: the server listens only on loopback, so visitors reach it through a relay and \
+         appear to be local; make it listen on 0.0.0.0"
+    )]
+    Relayed,
     /// It is filling the disk, and is killed at once.
     #[error("{0}")]
     DiskUsage(String),
@@ -106,13 +111,17 @@ impl Check {
                 return Err(CheckError::DiskUsage(problem));
             }
         }
-        let Some(address) = self.address else { return Ok(()) };
-        if family.stop_signal.is_some()
-            && let Some(problem) =
-                off_thread(move || crate::container::health_problem(&private_dir)).await
-        {
-            return Err(CheckError::Container(problem));
+        if let Some(container) = family.container.clone() {
+            // A relay accepts connections even if the server has closed its port.
+            let port =
+                self.address.filter(|_| self.inspect).map(|it| container.link.server_port(it));
+            let may_relay = spec.service.is_none();
+            off_thread(move || check_container(&container, port, may_relay).err())
+                .await
+                .map_or(Ok(()), Err)?;
         }
+        let Some(address) = self.address else { return Ok(()) };
+        let is_container = family.container.is_some();
         let web = &spec.manifest.web;
         let public = web.allow_public_listen;
         let own_sockets = move || procfs::socket_inodes(&family.processes());
@@ -130,6 +139,7 @@ impl Check {
             check_home_page(address, &spec, layers).await?;
         }
         match health {
+            _ if is_container => health,
             Ok(()) if self.inspect => {
                 let error =
                     off_thread(move || listeners.check(own_sockets(), address, public).err());
@@ -145,6 +155,20 @@ impl Check {
                 Err(elsewhere.await.map_or(problem, CheckError::Listener))
             }
         }
+    }
+}
+
+/// Blocks.
+fn check_container(
+    container: &Container,
+    port: Option<u16>,
+    may_relay: bool,
+) -> Result<(), CheckError> {
+    match port.map(|port| crate::container::locate_server(&container.link, port, may_relay)) {
+        // The next check uses the relay's address.
+        Some(Ok(true)) => Err(CheckError::Relayed),
+        Some(Err(error)) => Err(CheckError::Container(error.to_string())),
+        _ => container.health_problem().map(CheckError::Container).map_or(Ok(()), Err),
     }
 }
 
@@ -210,14 +234,20 @@ pub(super) async fn exit(mut child: Child, family: Arc<Family>) -> super::Outcom
 
 /// Waits until there is no stream from the mesh and no direct connection, which balancers on
 /// this node use.
-pub(super) async fn idle(gate: Arc<Gate>, address: Option<SocketAddr>) {
+pub(super) async fn idle(
+    gate: Arc<Gate>,
+    address: Option<SocketAddr>,
+    container: Option<Arc<Container>>,
+) {
     let is_open = move |socket: &procfs::Socket| {
         Some(socket.local) == address && socket.state == procfs::ESTABLISHED
     };
     let mut pause = Duration::from_millis(10);
     loop {
         gate.empty().await;
-        if address.is_none() || !off_thread(move || procfs::sockets().iter().any(is_open)).await {
+        let container = container.clone();
+        let sockets = move || container.map_or_else(procfs::sockets, |it| it.link.sockets());
+        if address.is_none() || !off_thread(move || sockets().iter().any(is_open)).await {
             return;
         }
         tokio::time::sleep(pause).await;

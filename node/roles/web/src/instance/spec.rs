@@ -1,7 +1,9 @@
 //! The specification of an instance, and the goal that the cluster sets for it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use rung_bundle::manifest::project::{self, ContainerOptions};
 use rung_bundle::{Manifest, ResourceLimits, RunLimits, Task, Worker};
 use rung_proto::run::RunKind;
 use rung_proto::soft::{InstanceState, InstanceStatus};
@@ -42,6 +44,18 @@ pub struct InstanceSpec {
     pub run: Option<RunSpec>,
     /// The generation of the app's volume. A release with `[volume]` cannot start without it.
     pub volume: Option<u64>,
+    /// Set in a Compose project. `manifest` then describes only this service.
+    pub service: Option<Box<ServiceSpec>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServiceSpec {
+    pub name: String,
+    /// The arguments for the entry point.
+    pub command: Vec<String>,
+    pub options: ContainerOptions,
+    pub networks: project::Networks,
+    pub stop_timeout: Duration,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -83,6 +97,16 @@ impl InstanceSpec {
         }
     }
 
+    /// Whether load balancers send requests to it.
+    pub fn takes_requests(&self) -> bool {
+        self.process.is_none() || self.service.is_some() && self.manifest.web.port.is_some()
+    }
+
+    /// The start of each of its lines in the app's log.
+    pub(crate) fn log_prefix(&self) -> String {
+        self.service.as_ref().map(|it| project::log_prefix(&it.name)).unwrap_or_default()
+    }
+
     /// Its section of the manifest, if it is a worker.
     pub(crate) fn worker(&self) -> Option<&Worker> {
         self.manifest.workers.get(self.process.as_deref()?)
@@ -118,7 +142,7 @@ impl InstanceSpec {
         match self.run_kind()? {
             RunKind::Release => self.manifest.release.as_ref(),
             RunKind::Cron { name } => self.manifest.cron.get(name).map(|job| &job.task),
-            RunKind::Build { .. } | RunKind::Console => None,
+            RunKind::Build { .. } | RunKind::Console | RunKind::ServiceConsole { .. } => None,
         }
     }
 

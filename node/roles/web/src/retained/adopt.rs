@@ -9,8 +9,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
 
-use crate::directories::path_of;
 use crate::volume::open_beneath;
+use rung_isolation::directories::path_of;
 
 const MAX_DEPTH: usize = 128;
 

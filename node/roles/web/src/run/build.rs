@@ -17,8 +17,8 @@ use rung_proto::Digest;
 
 use super::build_queue::{BuildQueue, Permit};
 use super::execution::{Execution, Step, failed};
+use crate::builtin::Builtin;
 use crate::launch::Process;
-use crate::program::Program;
 use crate::{Layer, Publish, disk, folders};
 
 /// A larger cache is deleted after the build.
@@ -60,7 +60,7 @@ impl Builder {
         let user = shared.user_of(&spec.app).await.map_err(failed)?;
         let private = shared.private_dir(spec.id);
         let cache = Cache { dir: self.caches.join(&spec.app), folder: private.join("app") };
-        let (program, files) = (Some(Program::Build(settings)), Some(cache.files()));
+        let (program, files) = (Some(Builtin::Build(settings).into()), Some(cache.files()));
         let restore = move || cache.restore(user).map(|installed| (cache, installed));
         let (cache, installed) = on_disk(restore).await?;
         let layers = async {
@@ -118,7 +118,7 @@ impl Builder {
         let unwritten = |error| failed(format!("the result cannot be written: {error}"));
         let options = tokio::fs::OpenOptions::from(archive_options());
         let mut file = options.open(&path).await.map_err(unwritten)?;
-        let program = Some(Program::Pack { app: execution.launch.spec.app.clone(), part });
+        let program = Some(Builtin::Pack { app: execution.launch.spec.app.clone(), part }.into());
         let spawned = execution.launch.spawn(Process { program, ..Process::default() }).await;
         let (family, mut child) = spawned.map_err(failed)?;
         let archive = child.stdout.take().ok_or_else(|| failed("the packer has no output"))?;

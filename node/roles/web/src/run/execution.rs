@@ -165,7 +165,16 @@ impl Execution {
     ) -> oneshot::Receiver<()> {
         let Launch { shared, spec, log, last, .. } = &self.launch;
         let pipe = Tee { pipe, slot: Arc::clone(&self.slot) };
-        run_capture(shared, logs::capture(pipe, source, spec.id, Arc::clone(log), last.clone()))
+        run_capture(
+            shared,
+            logs::capture(
+                pipe,
+                source,
+                (spec.id, spec.log_prefix()),
+                Arc::clone(log),
+                last.clone(),
+            ),
+        )
     }
 
     /// The output of a console is not logged: it is often a dump or a secret.

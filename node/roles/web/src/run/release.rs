@@ -3,11 +3,11 @@
 use rung_proto::run::{RunOutcome, RunResult};
 
 use super::execution::{Execution, Step, failed};
+use crate::builtin::Builtin;
 use crate::check::{Check, Framework, HAS_FINDINGS};
 use crate::instance::off_thread;
 use crate::launch::{Launch, Process};
 use crate::logs;
-use crate::program::Program;
 use crate::unsaved::{self, FULL_SCAN};
 
 pub(super) async fn run(execution: &Execution) -> Step<()> {
@@ -68,6 +68,6 @@ async fn run_check(execution: &Execution, check: Check) -> Step<()> {
     // Like a web process, the check must not see the files that the release command wrote.
     execution.launch.make_folders().await.map_err(failed)?;
     execution.launch.last.clear();
-    let program = Some(Program::Check(Box::new(check)));
+    let program = Some(Builtin::Check(Box::new(check)).into());
     execution.logged(Process { program, ..Process::default() }).await
 }

@@ -79,7 +79,7 @@ impl Runs {
     /// The slot of a run. It is the same one for as long as the run is listed.
     pub(super) fn list(&self, spec: &InstanceSpec) -> Arc<Slot> {
         let progress = Progress { phase: RunPhase::Preparing, output: VecDeque::new(), dropped: 0 };
-        let client = (spec.run_kind() == Some(&RunKind::Console)).then(ClientSlot::default);
+        let client = spec.run_kind().is_some_and(RunKind::is_console).then(ClientSlot::default);
         let mut slot =
             Arc::new(Slot { id: spec.id, progress: watch::Sender::new(progress), client });
         self.slots.send_modify(|slots| {

@@ -1,4 +1,4 @@
-//! Prepares a volume for a process, and mounts it in the exec helper.
+//! Prepares a volume for a process.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,21 +6,24 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use rung_bundle::Owner;
+use rung_bundle::manifest::project::staged_volume;
 use rung_bundle::owners::{inner, outer};
+use rung_isolation::volume::{Binds, change_owners};
 use rung_proto::run::RunKind;
-use serde::{Deserialize, Serialize};
 
 use super::freeze::Barrier;
 use super::open_beneath;
-use crate::directories::{Cause, create_path, path_of};
 use crate::launch::Launch;
-use crate::{folders, mounts, retained, view};
+use crate::{folders, retained};
+use rung_isolation::directories::{Cause, create_path, path_of};
 
 /// Why a process does not get its volume, and so does not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
     #[error("its volume is missing on this node, and is never recreated empty; see `ctl doctor`")]
     Missing,
+    #[error("its volume belongs to a container, which this node cannot run; see `ctl doctor`")]
+    NeedsContainer,
     #[error("cannot mount its volume: {0}")]
     Path(#[from] Cause),
     #[error("cannot mount its volume: {0}")]
@@ -29,19 +32,11 @@ pub(crate) enum MountError {
     Adopt(#[from] retained::AdoptError),
 }
 
-/// Each directory of a volume, with the owner that it has in the image.
-pub(crate) type ShippedOwners = Vec<(String, (u32, u32))>;
-
-#[derive(Serialize, Deserialize, Debug)]
-pub(crate) struct Mount {
+struct Mount {
     root: PathBuf,
     dirs: Vec<String>,
-    #[serde(default)]
-    pub is_write_blocked: bool,
-    #[serde(skip)]
     is_container: bool,
     /// The role's directory, the app, and the ID of the files that new directories adopt.
-    #[serde(skip)]
     adopt: Option<(PathBuf, String, String)>,
 }
 
@@ -49,7 +44,7 @@ pub(crate) struct Mount {
 pub(crate) async fn attach(
     launch: &Launch,
     user: Owner,
-) -> Result<Option<(Mount, Barrier)>, MountError> {
+) -> Result<Option<(Binds, Barrier)>, MountError> {
     let (shared, spec) = (&launch.shared, &launch.spec);
     let dirs = spec.manifest.volume_dirs().to_vec();
     if dirs.is_empty() || spec.is_build() {
@@ -57,6 +52,10 @@ pub(crate) async fn attach(
     }
     let generation = spec.volume.ok_or(MountError::Missing)?;
     let root = std::path::absolute(super::path(&shared.config.data_dir, &spec.app, generation))?;
+    let has_owners = || fs::metadata(&root).is_ok_and(|it| inner(it.gid()) != 0);
+    if spec.manifest.container().is_some() && !shared.is_container(spec) && has_owners() {
+        return Err(MountError::NeedsContainer);
+    }
     let mut barrier = shared.volumes.of(&spec.app).write_owned().await;
     barrier.ids.retain(|id| shared.sessions.get(*id).is_some());
     barrier.ids.insert(spec.id);
@@ -64,12 +63,16 @@ pub(crate) async fn attach(
     let adopt =
         spec.manifest.adopted_files().filter(|_| spec.run_kind() == Some(&RunKind::Release));
     let adopt = adopt.map(|id| (shared.config.data_dir.clone(), spec.app.clone(), id.to_owned()));
-    let is_container = shared.is_container(spec);
-    let (mount, layers) =
-        (Mount { root, dirs, is_write_blocked, is_container, adopt }, launch.layer_dirs.clone());
+    let (is_container, is_service) = (shared.is_container(spec), spec.service.is_some());
+    let target = |index, dir: &String| if is_service { staged_volume(index) } else { dir.clone() };
+    let paths = dirs.iter().enumerate().map(|(index, dir)| (dir.clone(), target(index, dir)));
+    let binds = Binds { root: root.clone(), dirs: paths.collect(), is_write_blocked };
+    // The container of a service fills an empty directory itself.
+    let layers = if is_service { Vec::new() } else { launch.layer_dirs.clone() };
+    let mount = Mount { root, dirs, is_container, adopt };
     let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let prepare =
-        move || mount.prepare(&layers, user.unwrap_or(own)).map(|()| Some((mount, barrier)));
+        move || mount.prepare(&layers, user.unwrap_or(own)).map(|()| Some((binds, barrier)));
     tokio::task::spawn_blocking(prepare).await.map_err(io::Error::other)?
 }
 
@@ -144,31 +147,4 @@ impl Mount {
         fs::remove_dir(scratch)?;
         Ok(rustix::fs::syncfs(&root).map_err(io::Error::from)?)
     }
-
-    /// Mounts each directory below [`view::APP`].
-    pub fn bind(&self, user: (u32, u32)) -> Result<ShippedOwners, MountError> {
-        let mut owners = ShippedOwners::new();
-        for dir in &self.dirs {
-            let target = create_path(Path::new(view::APP), dir, user)?;
-            let shipped = fs::metadata(path_of(&target))?;
-            owners.push((dir.clone(), (inner(shipped.uid()).into(), inner(shipped.gid()).into())));
-            let source = open_beneath(&self.root, dir.as_bytes())?;
-            mounts::bind(&path_of(&source), &path_of(&target))?;
-        }
-        Ok(owners)
-    }
-}
-
-/// Changes the owner of everything below `root`.
-pub(crate) fn change_owners(root: &Path, new: impl Fn((u32, u32)) -> (u32, u32)) -> io::Result<()> {
-    let mut pending = vec![root.to_owned()];
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            let (uid, gid) = entry.metadata().map(|old| new((old.uid(), old.gid())))?;
-            lchown(entry.path(), Some(uid), Some(gid))?;
-            pending.extend(entry.file_type()?.is_dir().then(|| entry.path()));
-        }
-    }
-    Ok(())
 }

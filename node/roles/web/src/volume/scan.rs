@@ -14,8 +14,8 @@ use serde_bytes::ByteBuf;
 
 use super::index::{CHUNK_BYTES, Chunk, Content, Entry, Index, digest};
 use super::open_beneath;
-use crate::directories::path_of;
 use crate::logs::now_ms;
+use rung_isolation::directories::path_of;
 
 /// Leaves space for the data directory within `PATH_MAX`.
 const MAX_PATH_BYTES: usize = 3000;

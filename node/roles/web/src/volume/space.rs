@@ -14,13 +14,6 @@ pub fn size(path: &Path) -> u64 {
     crate::disk::size(path)
 }
 
-/// Makes a write beyond the limit fail with `EFBIG`, instead of killing the process.
-#[allow(unsafe_code)]
-pub(crate) fn ignore_size_signal() {
-    // SAFETY: it installs no handler.
-    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
-}
-
 impl WebRole {
     /// Blocks or allows the writes of all processes that use an app's volume.
     pub async fn block_writes(&self, app: &str, is_blocked: bool) {

@@ -128,6 +128,7 @@ impl Bench {
             layers: vec![digest],
             run: None,
             volume: None,
+            service: None,
             manifest: parse_manifest(manifest).unwrap(),
             checks_home_page: false,
             is_replacement: false,

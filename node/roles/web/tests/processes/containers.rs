@@ -1,6 +1,7 @@
 //! Images with `container = true`.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
@@ -43,9 +44,18 @@ async fn containers_share_a_port_number_and_reach_only_declared_addresses() {
     let first = image(&bench, 1, "test $$:$(id -u):$PORT = 1:7:80", "user = '7'");
     bench.reconcile(&[&first]);
     let (_, address) = bench.healthy(1).await;
-    let script = "wget -O /data/copy http://api/; if wget $API; then exit 1; fi";
-    let mut second = image(&bench, 2, script, "hosts.'api:80' = 'API'");
-    second.env.insert("API".into(), format!("http://{address}/"));
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let script =
+        "wget -O /data/copy http://api/; if wget $API || wget http://box/; then exit 1; fi";
+    let mut second = image(&bench, 2, script, "hosts = { 'api:80' = 'API', 'box:80' = 'BOX' }");
+    second.env.insert("API".into(), format!("http://{}/", server.local_addr().unwrap()));
+    second.env.insert("BOX".into(), format!("http://{address}/"));
+    std::thread::spawn(move || {
+        for mut client in server.incoming().flatten() {
+            client.write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 5\r\n\r\nhello").unwrap();
+            let _ = std::io::copy(&mut client, &mut std::io::sink());
+        }
+    });
     let sick = image(&bench, 3, "", "healthcheck = ['/busybox', 'cat', '/absent']");
     bench.reconcile(&[&first, &second, &sick]);
     assert_eq!(get(bench.healthy(2).await.1, "/copy").await.unwrap().1, "hello");

@@ -200,7 +200,8 @@ fn neither_a_rollback_nor_an_app_that_opts_out_is_watched() {
     second.manifest.web.auto_rollback = Some(false);
     world.deploy(second);
     assert_eq!(world.releases(), [2]);
-    let change = Change::Rollback { app: "shop".to_owned(), release: None };
+    let change =
+        Change::Rollback { app: "shop".to_owned(), release: None, accept_data_loss: false };
     let rollback = plan(&change, Prepared::default(), &world.machine.state, &world.view);
     world.machine.done(Command::StartOperation(Box::new(rollback.unwrap().unwrap())));
     world.settle();

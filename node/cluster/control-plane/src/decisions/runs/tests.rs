@@ -408,7 +408,7 @@ fn a_rollback_that_brings_web_processes_back_checks_them() {
         assert_eq!(world.finish(deploy), OperationState::Done);
     }
     world.broken = 1;
-    let change = Change::Rollback { app: "shop".into(), release: None };
+    let change = Change::Rollback { app: "shop".into(), release: None, accept_data_loss: false };
     let rollback = world.change(&change, Prepared::default());
     assert_eq!(world.finish(rollback), OperationState::RolledBack);
     assert_eq!((world.app().current, world.app().web), (Some(2), 0));

@@ -137,7 +137,8 @@ fn the_app_waits_for_a_lost_node_whose_removal_needs_consent() {
 fn a_rollback_to_a_release_without_the_volume_warns() {
     let World { mut machine, view, .. } = World::new(0);
     machine.done(put_release("db", 2, 0));
-    let change = Change::Rollback { app: "db".to_owned(), release: Some(2) };
+    let change =
+        Change::Rollback { app: "db".to_owned(), release: Some(2), accept_data_loss: false };
     let planned = crate::plans::plan(&change, Prepared::default(), &machine.state, &view).unwrap();
     assert!(planned.unwrap().steps[0].name.contains("\"data\" is no longer mounted"));
 }

@@ -46,6 +46,18 @@ pub fn major(group: GroupId, view: &View) -> Option<u32> {
     nodes.find_map(|node| server(node, group, view)).map(|server| server.major)
 }
 
+/// The major version that an app's database has, or that a new one would get.
+pub(crate) fn major_of(app: &str, state: &State, view: &View) -> Option<u32> {
+    match state.database(app) {
+        Some(store) => store.shards.values().find_map(|it| major(it.group, view)),
+        None => able(state, view)
+            .iter()
+            .filter_map(|it| best_major(it.id, state, view))
+            .max()
+            .map(|it| it.1),
+    }
+}
+
 /// Whether a node can run a replica: physical replication needs the same major version.
 pub fn can_run(node: NodeId, shard: &ShardRecord, view: &View) -> bool {
     if let Some(major) = shard.citus_major {

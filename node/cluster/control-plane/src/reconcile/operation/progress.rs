@@ -277,12 +277,17 @@ fn bad_instance(instance: &InstanceRecord, state: &State, view: &View) -> Option
         return None;
     }
     let node = state.node_name(instance.node);
-    let what =
-        format!("{} release {} did not become healthy on {node}", instance.app, instance.release);
+    let service = state
+        .apps
+        .get(&instance.app)
+        .and_then(|it| it.service_in(instance.release, instance.process.as_deref()));
+    let name =
+        service.map_or_else(|| instance.app.clone(), |it| format!("{}/{}", instance.app, it.0));
+    let what = format!("{name} release {} did not become healthy on {node}", instance.release);
     Some(
         Failure::new(Code::AppFailed, what)
             .because(status.problem.clone().unwrap_or_default())
-            .next(format!("see `ctl logs {}` for details", instance.app)),
+            .next(format!("see `ctl logs {name}` for details")),
     )
 }
 

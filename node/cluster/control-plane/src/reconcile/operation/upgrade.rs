@@ -131,7 +131,10 @@ impl Check<'_> {
         let moving = here.find(|it| {
             let mut groups = layout.groups_of(&it.app).iter();
             is_leaving(it.role())
-                && !state.apps.get(&it.app).is_some_and(|app| app.uses_volume())
+                && !state
+                    .apps
+                    .get(&it.app)
+                    .is_some_and(|app| app.mounts_volume(it.process.as_deref()))
                 && groups.any(|group| group.process == it.process.as_deref() && group.unplaced == 0)
         });
         if let Some(instance) = moving {

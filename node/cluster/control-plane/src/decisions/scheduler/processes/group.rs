@@ -7,6 +7,7 @@ use rung_proto::soft::InstanceState;
 
 use super::host::{FULL, Host, Load};
 use crate::decisions::instances;
+use crate::queries::containers;
 use crate::queries::view::View;
 use crate::queries::volumes::Affinity;
 use crate::state::rules::NODE_GRACE_MS;
@@ -49,6 +50,8 @@ pub(crate) struct Group<'a> {
     traffic: Vec<u32>,
     /// The data centers that are distant from its home. Empty while it cannot run at home.
     pub(super) away: BTreeSet<usize>,
+    /// The nodes that cannot run its containers.
+    unable: BTreeSet<NodeId>,
 }
 
 impl<'a> Group<'a> {
@@ -87,6 +90,7 @@ impl<'a> Group<'a> {
             moving,
             traffic,
             away: BTreeSet::new(),
+            unable: BTreeSet::new(),
         }
     }
 
@@ -98,7 +102,13 @@ impl<'a> Group<'a> {
         state: &State,
         view: &View,
     ) {
-        let affinity = Affinity::of_app(self.app, state);
+        let affinity = Affinity::of_process(self.app, self.process, state);
+        let has_images = |it: &&rung_bundle::Manifest| it.image.is_some() || it.project.is_some();
+        if let Some(manifest) = self.app.target_manifest().filter(has_images) {
+            let nodes = hosts.iter().map(|host| host.node.id);
+            self.unable =
+                nodes.filter(|it| !containers::may_run(manifest, *it, state, view)).collect();
+        }
         self.affinity = affinity.if_up(view);
         for record in &self.instances {
             let Some(&index) = indexes.get(&record.node) else { continue };
@@ -172,8 +182,8 @@ impl<'a> Group<'a> {
             let release = self.app.target(&host.node.dc).and_then(|it| self.app.releases.get(&it));
             release.is_some_and(|it| it.layers(platform).is_empty())
         };
-        self.affinity.allows(host.node.id, host.tiers[self.tier].accepts)
-            && !host.platform.is_some_and(lacks_build)
+        let accepts = host.tiers[self.tier].accepts && !self.unable.contains(&host.node.id);
+        self.affinity.allows(host.node.id, accepts) && !host.platform.is_some_and(lacks_build)
     }
 
     pub(super) fn may_start_on(&self, hosts: &[Host], host: usize) -> bool {

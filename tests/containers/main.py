@@ -1,0 +1,39 @@
+"""Tests containers and Compose projects on real nodes, in a network namespace of their own.
+
+    RUNG_BIN=target/debug PYTHONPATH=scripts/bench tests/containers/main.py PART
+"""
+
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+import compose
+import network
+import podman
+import upgrade
+from support import run
+
+PARTS = {"podman": podman.test, "network": network.test, "upgrade": upgrade.test, "compose": compose.test}
+
+
+def main():
+    part = sys.argv[1]
+    if os.geteuid() != 0 or (part == "upgrade" and not upgrade.released().exists()):
+        print(f"SKIPPED containers {part}: it needs root, and the upgrade needs RUNG_RELEASED")
+        return
+    if sys.argv[2:] != ["inside"]:
+        os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv, "inside"])
+    run("ip link set lo up")
+    binaries = Path(os.environ["RUNG_BIN"]).resolve()
+    # Podman's set-user-ID files need a file system without `nosuid`.
+    with tempfile.TemporaryDirectory(prefix="rung-containers-", dir="/var/tmp", ignore_cleanup_errors=True) as folder:
+        os.chdir(folder)
+        Path("storage.conf").write_text(f'[storage]\ndriver="vfs"\ngraphroot="{folder}/store"\nrunroot="{folder}/run"\n')
+        os.environ.update(RUNG_ENGINE="buildah", XDG_CACHE_HOME=folder, CONTAINERS_STORAGE_CONF=f"{folder}/storage.conf")
+        PARTS[part](binaries)
+    print(f"passed: {part}")
+
+
+if __name__ == "__main__":
+    main()

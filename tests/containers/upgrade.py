@@ -1,0 +1,51 @@
+"""A container of 0.5.0 keeps its volume's data and owners, and never becomes a plain image."""
+
+import hashlib
+import os
+import shutil
+from pathlib import Path
+
+from harness import CtlError, cluster, wait_for
+from support import build, deploy, expect, get, root, run, write
+
+START = """
+set -e
+cd /data
+[ -e db ] || { mkdir -m 700 db; cat /proc/sys/kernel/random/uuid >db/index.html; chown -R app:staff db; }
+exec su app -c 'httpd -f -p 8000 -h /data/db'
+"""
+LIST = ["run", "box", "--", "sh", "-c", "stat -c %u:%g:%a /data/db /data/db/*"]
+
+
+def released():
+    return Path(os.environ.get("RUNG_RELEASED", "/nonexistent"), "57c453e")
+
+
+def test(binaries):
+    write(root("box") / "start", START)
+    build("box", 'EXPOSE 8000\nCMD ["sh", "/start"]')
+    run(f"mkdir old tools; for it in rungd ctl; do xz -dc {released()}/$it.xz >old/$it; chmod +x old/$it; done")
+    run(f"strip -o new {binaries}/rungd")
+    upgrade = ["upgrade", "--allow-downtime", "--to", "new", "--sha256", hashlib.sha256(Path("new").read_bytes()).hexdigest()]
+    # The node lacks a working `nft` at first.
+    shutil.copy("/bin/false", "tools/nft")
+    os.environ["PATH"] = f"{Path('tools').resolve()}:{os.environ['PATH']}"
+    with cluster(Path("old")) as rung:
+        deploy(rung, "box", 'image.reference = "box"\nvolume.dirs = ["/data"]')
+        page = get(rung, "box.test")
+        assert page
+
+        def check():
+            wait_for("the same page", lambda: get(rung, "box.test") == page)
+            expect(rung.ctl(*LIST).split(), ["1000:50:700", "1000:50:644"])
+
+        try:
+            rung.ctl(*upgrade)
+            raise AssertionError("the upgrade did not check the prerequisites")
+        except CtlError as error:
+            assert "cannot run the containers" in rung.nodes[0].log.read_text(), error
+        check()
+        os.remove("tools/nft")
+        rung.ctl(*upgrade)
+        check()
+        assert "vrung" in run("ip link")
