@@ -14,7 +14,6 @@ exec </dev/null
 cd "$(dirname "$0")/.."
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
-export CARGO_TERM_PROGRESS_WHEN=never
 export PYTHONDONTWRITEBYTECODE=1
 [ "${1:-}" != server ] || exec python3 tests/server/main.py "${@:2}"
 unset RUNG_DATA RUNG_BIN RUNG_LOG
@@ -42,7 +41,7 @@ scripts/ci/install-test-tools.sh >target/install.log 2>&1 &
 installer=$!
 # Always for the whole workspace: for fewer crates, cargo would select other features of the
 # dependencies and compile those again.
-build() { cargo build --workspace --quiet --message-format json-render-diagnostics "$@"; }
+build() { cargo build --workspace --message-format json-render-diagnostics "$@"; }
 status=0
 # `--tests` leaves out the cluster tests, and overrides `--test`.
 { build --bins --tests && build --test cluster; } >target/test-artifacts.json || status=$?

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs rustfmt, clippy, shellcheck, ruff and mypy, and checks that the fuzz targets compile.
+# Runs rustfmt, clippy, cargo-deny, shellcheck, ruff and mypy, and compiles the fuzz targets.
 #
 #   scripts/ci/lint.sh [scripts]      with `scripts`, only the checks of shell and Python files
 set -euo pipefail
@@ -25,6 +25,7 @@ for file in "${python[@]}"; do
 done
 
 if [ "${1:-}" != scripts ]; then
+    scripts/ci/check-dependencies.sh || status=1
     cargo fmt --all --check || status=1
     cargo clippy --workspace --all-targets --features rung-fuzz/targets --quiet -- -D warnings ||
         status=1

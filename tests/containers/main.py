@@ -20,6 +20,7 @@ PARTS = {"podman": podman.test, "network": network.test, "upgrade": upgrade.test
 def main():
     part = sys.argv[1]
     if os.geteuid() != 0 or (part == "upgrade" and not upgrade.released().exists()):
+        assert os.environ.get("CI") != "true", "CI=true allows no skips: run as root, with RUNG_RELEASED"
         print(f"SKIPPED containers {part}: it needs root, and the upgrade needs RUNG_RELEASED")
         return
     if sys.argv[2:] != ["inside"]:
