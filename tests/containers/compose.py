@@ -150,6 +150,13 @@ def check_releases(rung):
     assert "shop/migrate" in (found := refusal(rung, "deploy", "shop")), found
     expect(instances(rung), second)
 
+    write("shop/compose.yaml", COMPOSE.replace("  worker: {", "  # worker: {"))
+    rung.ctl("deploy", "shop")
+    assert "worker" not in instances(rung)
+    rung.ctl("rollback", "shop")
+    [worker] = [it for it in rung.status()["apps"][0]["workers"] if it["name"] == "worker"]
+    expect([it["state"] for it in worker["instances"]], ["healthy"])
+
     write("shop/compose.yaml", COMPOSE)
     write("web/root/www/index.html", "newer")
     build("web")

@@ -3,7 +3,18 @@
 import re
 
 from harness import cluster, wait_for
-from support import NODE, OUTSIDE, build, deploy, expect, get, neighbor, root, run, write
+from support import (
+    NODE,
+    OUTSIDE,
+    build,
+    deploy,
+    expect,
+    get,
+    neighbor,
+    root,
+    run,
+    write,
+)
 
 PRIVATE_HOST = "192.0.2.9"
 CONTAINER = 'image.reference = "box"\nweb.instances = 1\nweb.port = 80\nweb.command = "httpd -f -h /www -p {}80"'

@@ -7,7 +7,18 @@ import shutil
 from pathlib import Path
 
 from harness import cluster, wait_for
-from support import NODE, OUTSIDE, build, deploy, expect, get, neighbor, root, run, write
+from support import (
+    NODE,
+    OUTSIDE,
+    build,
+    deploy,
+    expect,
+    get,
+    neighbor,
+    root,
+    run,
+    write,
+)
 
 HERE = Path(__file__).resolve().parent
 IMAGE = f"""

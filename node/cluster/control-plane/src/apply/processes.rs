@@ -30,6 +30,11 @@ pub(super) fn wanted(worker: &Worker) -> WorkerRecord {
 
 /// Makes an app's first web processes part of the rollout that brings them, so that it checks them.
 pub(super) fn begin_rollout(app: &mut AppRecord, release: u32, format: u32) {
+    // So are the services that a rollback brings back.
+    let project = app.releases.get(&release).filter(|it| it.manifest.project.is_some());
+    for (name, worker) in project.into_iter().flat_map(|it| &it.manifest.workers) {
+        app.workers.entry(name.clone()).or_insert_with(|| wanted(worker));
+    }
     let has_none = app.current_manifest().is_some_and(|current| !current.has_web());
     if let Some(ReleaseRecord { manifest, .. }) = app.releases.get(&release)
         && has_none

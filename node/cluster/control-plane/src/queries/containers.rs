@@ -75,3 +75,33 @@ pub fn finding(state: &State, view: &View) -> Option<Finding> {
     let (check, message) = ("containers".to_owned(), gaps("containers cannot run", state, view)?);
     Some(Finding { severity: Severity::Warning, check, message, next: REMEDY.to_owned() })
 }
+
+#[cfg(test)]
+mod tests {
+    use rung_bundle::manifest::{Container, Image};
+    use rung_proto::Digest;
+
+    use super::*;
+    use crate::samples;
+
+    #[test]
+    fn a_container_never_falls_back_to_a_plain_image() {
+        let state = samples::cluster(&["east"]).state;
+        let (node, mut view) = (NodeId(1), samples::view(&state));
+        let mut report = (*view.soft[&node]).clone();
+        report.container_error = Some("no nft".into());
+        view.soft.insert(node, report.into());
+        for is_required in [false, true] {
+            let image = Image {
+                layer: Digest([1; 32]),
+                more_layers: Vec::new(),
+                workdir: "/".into(),
+                container: Some(Box::new(Container { is_required, ..Container::default() })),
+                has_new_keys: true,
+            };
+            let manifest = Manifest { image: Some(image), ..samples::manifest("box", 1) };
+            assert_eq!(may_run(&manifest, node, &state, &view), !is_required);
+            assert_eq!(check(&manifest, &state, &view).is_err(), is_required);
+        }
+    }
+}

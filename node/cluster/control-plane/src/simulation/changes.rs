@@ -44,7 +44,7 @@ macro_rules! generators {
 generators! { any;
     8 Deploy { bundle: any.bundle() }
     2 DeployWithEnv { bundle: any.bundle(), set: BTreeMap::new() }
-    1 Run { app: any.app(), program: "sh".into() }
+    1 Run { service: None, app: any.app(), program: "sh".into() }
     1 RunCron { app: any.app(), name: "report".into() }
     8 CancelOperation { id: any.operation() }
     3 Rollback { app: any.app(), release: None, accept_data_loss: false }

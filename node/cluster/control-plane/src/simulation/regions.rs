@@ -95,6 +95,19 @@ fn an_app_moves_as_a_whole_to_every_data_center() {
 }
 
 #[test]
+fn the_first_home_does_not_follow_an_election() {
+    for seed in 0..seeds(3) {
+        let mut world = World::with_shop(seed, &THREE[..3], STORES);
+        world.die(NodeId(1));
+        world.pass_minutes(1);
+        world.return_to_life(NodeId(1));
+        world.set_round_trips(80_000);
+        world.pass_minutes(5);
+        assert_eq!(world.state().home(APP), Some("east"));
+    }
+}
+
+#[test]
 fn a_lost_or_drained_home_is_replaced_and_does_not_return() {
     for seed in 0..seeds(4) {
         let mut world = World::with_shop(seed, &THREE, STORES);

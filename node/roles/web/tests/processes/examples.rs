@@ -13,6 +13,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
     let (packed, bytes) = pack_to_vec(folder, &Limits::default()).unwrap();
     bench.store.put(&bytes).unwrap();
     InstanceSpec {
+        service: None,
         id: rung_proto::InstanceId(id),
         app: packed.manifest.name.clone(),
         release: 1,
