@@ -150,6 +150,8 @@ def compare(options, rung, urls, stack):
         citus = PsycopgAutocommit(admin)
     sessions = [Session(driver, (oracle, url), citus, counts) for url in urls for driver in DRIVERS]
     workload = Workload(options.seed, sessions, options.mode)
+    if options.mode == "sharded":
+        workload.call_new_definition()
 
     while counts["statements"] < options.statements and counts["differences"] < options.differences:
         signal.alarm(SCENARIO_TIMEOUT_SECONDS)

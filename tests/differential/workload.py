@@ -239,6 +239,17 @@ class Workload:
                 session.commit()
             session.reconnect()
 
+    def call_new_definition(self):
+        """A policy sees the setting of a function that another node has only just defined."""
+        author, caller = self.sessions[0], self.sessions[-1]
+        define = "CREATE FUNCTION enter{0}() RETURNS int LANGUAGE sql AS 'SET app.tenant = {0}; SELECT 1'"
+        read = caller, "SELECT * FROM notes ORDER BY t"
+        for tenant in range(1, 6):
+            for session, text in [read, (author, define.format(tenant)), (caller, f"SELECT enter{tenant}()"), read]:
+                session.run(Step(text))
+                session.commit()
+            caller.reconnect()
+
     def run_scenario(self):
         session, *others = self.random.sample(self.sessions, 3)
         if self.random.random() < 0.06:

@@ -78,7 +78,8 @@ impl Protocol {
         if has_started || self.is_in_block || self.request.skipping.is_some() {
             return false;
         }
-        match self.cache.recent() {
+        // A new definition may change a setting, and a policy on a shard must not miss that.
+        match self.cache.recent().filter(|catalog| !catalog.has_policies) {
             Some(catalog) => self.use_catalog(catalog),
             None => self.awaits_catalog = true,
         }
