@@ -296,15 +296,15 @@ fn only_a_changed_or_missing_layer_is_converted_again() {
 
 #[test]
 fn the_index_of_docker_save_may_list_images_that_the_archive_lacks() {
-    let tar = layer(&["a=1"]);
-    let config = serde_json::json!({ "os": "linux", "architecture": "amd64", "rootfs": { "diff_ids": [sha256(&tar)] } });
+    let Fixture { config, tars, .. } = Fixture::new();
     let index = serde_json::json!({ "manifests": [{ "digest": sha256(b"absent"), "size": 6 }] });
     let files = [
         ("index.json", index.to_string().into_bytes()),
-        ("manifest.json", br#"[{"Config": "blobs/c", "Layers": ["blobs/l"]}]"#.to_vec()),
-        ("blobs/c", config.to_string().into_bytes()),
-        ("blobs/l", gzip(&tar)),
+        ("manifest.json", br#"[{"Config": "blobs/c", "Layers": ["1", "2"]}]"#.to_vec()),
+        ("blobs/c", config),
+        ("1", gzip(&tars[0])),
+        ("2", gzip(&tars[1])),
     ];
     let archive = archive_of(files.map(|(name, bytes)| (name.to_owned(), bytes)));
-    assert_eq!(load_archive(&archive, "amd64").unwrap(), ["a=1"]);
+    assert_eq!(load_archive(&archive, "amd64").unwrap(), FILES);
 }
