@@ -71,8 +71,8 @@ impl Nat {
         self.has_ipv6 |=
             routes("ipv6_route").lines().any(|it| it.starts_with(&any) && !it.ends_with(" lo"));
         let table = routes("route");
-let unused = ENGINE_SUBNETS.into_iter().filter_map(|it| free_subnet(&[it], &table));
-self.forward(4, &Vec::from_iter(unused.chain([self.subnet]).map(|it| format!("{it}/16"))))?;
+        let unused = ENGINE_SUBNETS.into_iter().filter_map(|it| free_subnet(&[it], &table));
+        self.forward(4, &Vec::from_iter(unused.chain([self.subnet]).map(|it| format!("{it}/16"))))?;
         add_exceptions("iptables");
         if self.has_ipv6 {
             self.forward(6, &[format!("{IPV6_PREFIX}::/48")])?;
@@ -109,7 +109,9 @@ self.forward(4, &Vec::from_iter(unused.chain([self.subnet]).map(|it| format!("{i
             if is_router {
                 rule(format!("del pref 32001 iif {name} prohibit"))?;
             } else {
-                for to in subnets { rule(format!("add pref 32000 to {to} lookup main suppress_prefixlength 0"))?; }
+                for to in subnets {
+                    rule(format!("add pref 32000 to {to} lookup main suppress_prefixlength 0"))?;
+                }
                 if !forwards {
                     rule(format!("add pref 32001 iif {name} prohibit"))?;
                 }
