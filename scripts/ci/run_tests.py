@@ -60,7 +60,7 @@ ONLY_LONG = re.compile(
     r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus"
 )
 # These get a network namespace, because a node with containers changes the firewall.
-HAS_CONTAINERS = re.compile(r"cluster images::|web test processes")
+HAS_CONTAINERS = re.compile(r"cluster images::|a_volume_in_an_image|web test processes")
 # These ignored tests are measurements or child processes. The others belong to `long`.
 NOT_TESTS = ["five_hundred_nodes_converge", "measure_starts_and_restarts", "child_that_writes"]
 WITH_LONG_TESTS = ["--include-ignored", *(f"--skip={name}" for name in NOT_TESTS)]
