@@ -304,8 +304,9 @@ mod tests {
 
     /// Whether a datagram from one machine gets to another, and how long it took.
     fn passes(on: &Namespaces, from: &str, to: &str) -> Option<Duration> {
-        let address = (on.address(to), 9);
+        let address = (on.address(to), 0);
         let receiver = within(&on.path(to), || UdpSocket::bind(address)).unwrap().unwrap();
+        let address = receiver.local_addr().unwrap();
         let sender = within(&on.path(from), || UdpSocket::bind(("0.0.0.0", 0))).unwrap().unwrap();
         receiver.set_read_timeout(Some(Duration::from_millis(700))).unwrap();
         let begun = std::time::Instant::now();
