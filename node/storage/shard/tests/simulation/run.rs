@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -25,6 +26,8 @@ const RECOVERY: Duration = Duration::from_secs(40);
 const FEWEST: usize = 8;
 /// With a bug it may never come.
 const RECOVERY_OF_BROKEN: Duration = Duration::from_secs(3);
+/// Longer than the setup, the faults and the recovery together.
+const TIMEOUT: Duration = RECOVERY.saturating_mul(4);
 const ANSWER: Duration = Duration::from_millis(1_500);
 
 /// What is left out on purpose, to see that it is noticed.
@@ -63,15 +66,32 @@ pub struct Verdicts {
     pub reads: usize,
 }
 
-/// Runs one seed on this thread.
-pub fn run(seed: u64, bug: Bug, time: Duration) -> Verdicts {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    rung_consensus::seed_this_thread(seed);
-    runtime.block_on(simulate(seed, bug, time))
+/// A seed that has not ended within [`TIMEOUT`], with its events and findings so far.
+pub struct Stuck(pub Vec<String>);
+
+/// Runs one seed on a thread of its own, which is abandoned if it does not end.
+pub fn run(seed: u64, bug: Bug, time: Duration) -> Result<Verdicts, Stuck> {
+    let (started, cluster) = mpsc::channel();
+    let (ended, verdicts) = mpsc::channel();
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        rung_consensus::seed_this_thread(seed);
+        let verdicts = runtime.block_on(async {
+            let cluster = Cluster::new(seed, bug);
+            started.send(Arc::clone(&cluster)).unwrap();
+            simulate(cluster, seed, bug, time).await
+        });
+        drop(runtime);
+        ended.send(verdicts)
+    });
+    let cluster = cluster.recv().unwrap();
+    verdicts.recv_timeout(TIMEOUT).map_err(|error| {
+        assert_eq!(error, RecvTimeoutError::Timeout, "seed {seed} panicked");
+        Stuck([cluster.events(), cluster.all_wrong()].concat())
+    })
 }
 
-async fn simulate(seed: u64, bug: Bug, time: Duration) -> Verdicts {
-    let cluster = Cluster::new(seed, bug);
+async fn simulate(cluster: Arc<Cluster>, seed: u64, bug: Bug, time: Duration) -> Verdicts {
     let world = World::new(Arc::clone(&cluster));
     cluster.found().await;
     make_tables(&cluster).await;
@@ -89,6 +109,7 @@ async fn simulate(seed: u64, bug: Bug, time: Duration) -> Verdicts {
         troubles.next().await;
     }
     world.over.store(true, Ordering::Relaxed);
+    cluster.note("stopping the clients".to_owned());
     for client in clients {
         client.await.unwrap();
     }
@@ -102,6 +123,7 @@ async fn simulate(seed: u64, bug: Bug, time: Duration) -> Verdicts {
         }
         wrong.extend(cluster.all_wrong());
     }
+    cluster.note("stopping all nodes".to_owned());
     cluster.stop().await;
     let [writes, reads] = seen(&world);
     Verdicts { wrong, events: cluster.events(), writes, reads }

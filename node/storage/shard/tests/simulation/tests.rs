@@ -2,7 +2,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::run::{Bug, Verdicts, run};
+use crate::run::{Bug, Stuck, Verdicts, run};
 
 /// How many seeds a run takes that is not told.
 const FEW: u64 = 24;
@@ -23,7 +23,16 @@ fn run_seeds(seeds: std::ops::Range<u64>, bug: Bug, look: impl Fn(u64, Verdicts)
         if seed >= seeds.end {
             return;
         }
-        if look(seed, run(seed, bug, TIME)) {
+        let verdicts = match run(seed, bug, TIME) {
+            Ok(verdicts) => verdicts,
+            Err(Stuck(events)) => {
+                eprintln!("seed {seed} did not end: {events:#?}");
+                // A planted bug may corrupt anything, but only a finding counts as catching it.
+                assert_ne!(bug, Bug::None, "seed {seed} did not end");
+                continue;
+            }
+        };
+        if look(seed, verdicts) {
             next.store(seeds.end, Ordering::Relaxed);
         }
     };
