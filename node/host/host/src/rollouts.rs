@@ -86,7 +86,9 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
     let baseline = requests(since_ms, Some(until_ms));
     // A node that does not respond delays the search, so ages count from its start.
     let view = node.host.view();
-    let (mut recent, baseline) = join(requests(watching.since_ms(), None), baseline).await;
+    let searched = join(requests(watching.since_ms(), None), baseline).await;
+    // A failed search is repeated until the watch times out.
+    let (Some(mut recent), Some(baseline)) = searched else { return };
     let update = match watching.judge(&recent, &baseline, state, &view) {
         Verdict::Undecided => return,
         Verdict::Update(update) => update,
@@ -97,7 +99,8 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
                 node,
                 LogSearch { app, lines: SEARCHED_LINES, since_ms, ..LogSearch::default() },
             )
-            .await;
+            .await
+            .unwrap_or_default();
             output.retain(is_new);
             recent.retain(is_new);
             watching.reject(&comparison, &failing_routes(&recent), &last_lines(&output), state)
@@ -107,11 +110,10 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
     propose(&node.host.control, Command::AdvanceOperation { id, update }, None).await;
 }
 
-/// A failed search counts as no traffic, so that it never blocks a deploy.
-async fn search(node: &Node, wanted: LogSearch) -> Vec<LogMatch> {
+async fn search(node: &Node, wanted: LogSearch) -> Option<Vec<LogMatch>> {
     let result = log_search::collect(node, wanted).await;
     let result = result.inspect_err(|failure| tracing::warn!(%failure, "cannot watch a release"));
-    result.map(|(lines, _)| lines).unwrap_or_default()
+    result.map(|(lines, _)| lines).ok()
 }
 
 fn failing_routes(requests: &[LogMatch]) -> String {

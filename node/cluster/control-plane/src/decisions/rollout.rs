@@ -42,6 +42,8 @@ const IDLE_MS: u64 = 5_000;
 /// The period before the deploy with which a release is compared.
 const BASELINE_MS: u64 = 300_000;
 const SHOWN_ROUTES: usize = 5;
+pub(crate) const UNWATCHED: &str =
+    "warning: the watch timed out without a result; check the release's errors in `ctl status`";
 
 /// Adds the watch to the steps of a deploy.
 pub(crate) fn add_steps(

@@ -129,6 +129,10 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         work => progress(work, operation.undoing, state, view),
     };
     match progress {
+        // A verdict ends a watch, so this is its timeout.
+        Progress::Reached if matches!(step.work, Work::Watch(_)) => {
+            Some(update(StepState::Done, rollout::UNWATCHED.to_owned()))
+        }
         Progress::Reached => Some(update(StepState::Done, String::new())),
         Progress::Failed(failure) => {
             let note = failure.what.clone();

@@ -183,6 +183,8 @@ pub struct Comparison {
     pub regressions: Vec<String>,
     /// Like `total`, without the routes that mostly failed before the deploy.
     expected: Counts,
+    /// A route in `expected` has only failed so far.
+    has_failing_route: bool,
 }
 
 impl Comparison {
@@ -239,6 +241,7 @@ impl Comparison {
             let (after, trial) = (route.after.failures, &route.trial);
             if route.before.failures.rate() < 0.5 {
                 result.expected = result.expected.plus(after);
+                result.has_failing_route |= after.errors > 0 && after.errors == after.requests;
             }
             if trial.is_lost(&is_suspect) {
                 (result.new, result.old) = (result.new.plus(trial.new), result.old.plus(trial.old));
@@ -268,7 +271,8 @@ impl Comparison {
     /// `None` while the watch continues. No release passes before `may_pass`.
     pub(super) fn decision(&self, may_pass: bool, is_over: bool) -> Option<Decision> {
         let Counts { requests, errors } = self.expected;
-        let is_clean = requests >= CLEAN_REQUESTS && errors * 100 <= requests;
+        let is_clean =
+            requests >= CLEAN_REQUESTS && errors * 100 <= requests && !self.has_failing_route;
         if self.is_worse && !self.broken_by_rollback.is_empty() {
             Some(Decision::Warn)
         } else if self.is_worse {

@@ -190,6 +190,8 @@ fn the_deploy_continues_if_nothing_judges_it() {
     let mut world = watched(|_| {});
     world.view.now_ms += MAX_WATCH_MS + GRACE_MS;
     world.settle();
+    let mut steps = world.machine.state.operations.values().flat_map(|it| &it.steps);
+    assert!(steps.any(|step| step.note == UNWATCHED));
     assert_eq!(world.releases(), [2]);
 }
 

@@ -281,6 +281,25 @@ fn a_release_stays_if_its_migration_has_broken_another_route_of_the_old_one() {
 }
 
 #[test]
+fn the_watch_continues_while_a_rare_route_has_only_failed() {
+    let sample = |route: &str, outcome| Sample {
+        route: route.to_owned(),
+        outcome,
+        arm: Some(Arm::New),
+        instance: 1,
+        node: 1,
+        is_warming_up: false,
+        age_ms: 0,
+        service_us: 1,
+    };
+    let mut samples = vec![sample("GET /", Outcome::Served); 200];
+    samples.push(sample("POST /checkout", Outcome::ServerError));
+    assert_eq!(Comparison::of(samples.iter(), 1).decision(true, false), None);
+    samples.push(sample("POST /checkout", Outcome::Served));
+    assert_eq!(Comparison::of(samples.iter(), 1).decision(true, false), Some(Decision::Pass));
+}
+
+#[test]
 fn p_values_are_those_of_the_hypergeometric_distribution() {
     let p =
         |a, n, b, m| p_value(Counts { errors: a, requests: n }, Counts { errors: b, requests: m });
