@@ -231,6 +231,13 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
     }
     commit("INSERT INTO t VALUES (1, attach()::int)").expect(0).saying("COMMIT PREPARED");
     assert!(!commit(remote).expect(0).stderr.contains("PREPARE"));
+    let with_commit = |local| psql(&url, &format!("DO $$BEGIN {remote}; {local}; COMMIT; END$$"));
+    with_commit("DELETE FROM late").expect(0);
+    let rows = query(&url, "SELECT count(*) FROM t");
+    for local in ["PERFORM attach()", "CREATE TABLE half ()"] {
+        with_commit(local).expect(1).saying("Commit in the client");
+    }
+    assert_eq!(query(&url, "SELECT count(*) FROM t"), rows);
     let duplicate = "DELETE FROM early; INSERT INTO t VALUES (1, 1), (1, 1)";
     commit(duplicate).expect(1).saying("ERROR:  duplicate key");
     assert_eq!(query(&url, "SELECT count(*) FROM early"), "2");

@@ -19,6 +19,10 @@ const REFUSAL: &str = "DO $$BEGIN RAISE feature_not_supported USING \
     MESSAGE = 'the settings of this query cannot be sent to the shards', \
     DETAIL = 'It has too many statements, or backslashes that depend on a setting.', \
     HINT = 'Send one statement per query.'; END$$";
+const COMMIT_REFUSAL: &str = "DO $$BEGIN RAISE feature_not_supported USING \
+    MESSAGE = 'on shards, code that commits cannot use DDL, dynamic SQL or large objects', \
+    DETAIL = 'A crash could apply half of one of its transactions.', \
+    HINT = 'Commit in the client instead.'; END$$";
 /// Citus does not notice writes to system catalogs, which can have no trigger; see `two_phase.sql`.
 const TWO_PHASE: &str = "DO $$BEGIN IF current_setting('transaction_read_only') = 'off' THEN \
     DELETE FROM information_schema.rung_two_phase; END IF; END$$;";
@@ -144,6 +148,10 @@ impl Protocol {
         let allows_block = match statement.kind {
             Kind::Query => true,
             Kind::Call if !self.catalog.effects(&statement.uses).has_any(Effects::COMMIT) => true,
+            // Nothing can be inserted into the transactions that the code begins.
+            Kind::Call if !self.is_in_block && self.writes_catalog(statement) => {
+                return self.insert_statement(COMMIT_REFUSAL);
+            }
             // A commit then fails. Without the block, policies on shards would see no settings.
             Kind::Call => self.catalog.has_policies && self.settings.has_custom(),
             _ => false,
