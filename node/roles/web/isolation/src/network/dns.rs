@@ -121,7 +121,11 @@ impl Resolver {
                 if index > 0 {
                     sleep(STAGGER * index as u32).await;
                 }
-                exchange(self.servers[index], query, is_tcp).await
+                let response = exchange(self.servers[index], query, is_tcp).await?;
+                if is_server_failure(&response) {
+                    return Err(io::Error::other("the name server failed"));
+                }
+                Ok(response)
             })
         };
         if let Ok(Ok((response, _))) =
@@ -133,6 +137,12 @@ impl Resolver {
         failure.metadata.response_code = ResponseCode::ServFail;
         failure.to_vec().ok()
     }
+}
+
+/// Whether a stub resolver would try its next server after this response.
+fn is_server_failure(response: &[u8]) -> bool {
+    let code = response.get(3).map(|flags| ResponseCode::from_low(flags & 0xf));
+    matches!(code, Some(ResponseCode::ServFail | ResponseCode::NotImp | ResponseCode::Refused))
 }
 
 async fn exchange(server: SocketAddr, query: &[u8], is_tcp: bool) -> io::Result<Vec<u8>> {
@@ -159,4 +169,30 @@ async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refusal_leads_to_the_next_name_server() {
+        let bind = async || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let sockets = [bind().await, bind().await];
+        let servers = sockets.iter().map(|it| it.local_addr().unwrap()).collect();
+        let resolver = Resolver { servers, lookup: Box::new(|_| None) };
+        let respond = async {
+            for (socket, code) in
+                sockets.iter().zip([ResponseCode::Refused, ResponseCode::NXDomain])
+            {
+                let mut message = [0; 12];
+                let (_, client) = socket.recv_from(&mut message).await.unwrap();
+                message[3] = code.low();
+                socket.send_to(&message, client).await.unwrap();
+            }
+        };
+        let (response, _) =
+            tokio::join!(resolver.forward(&[0; 12], false), timeout(TIMEOUT, respond));
+        assert_eq!(response.unwrap()[3], ResponseCode::NXDomain.low());
+    }
 }
