@@ -22,6 +22,7 @@ TEST_EXCEPTIONS = {
     ("node/roles/web", "node/roles/files/bucket"),
     ("node/roles/web", "node/roles/files/fuse"),
 }
+TEST_HELPERS = {"tests/nodes", "tests/support"}
 MAX_ENTRIES = 12
 
 CONTROL_PLANE = ROOT / "node/cluster/control-plane/src"
@@ -138,7 +139,7 @@ class Layers(unittest.TestCase):
         self.assertEqual(found, EXCEPTIONS)
 
     def test_their_tests_follow_the_same_rules(self):
-        pairs = [pair for pair in dependencies(of_tests=True) if pair[1] != "tests/support"]
+        pairs = [pair for pair in dependencies(of_tests=True) if pair[1] not in TEST_HELPERS]
         self.assertEqual({pair for pair in pairs if not is_allowed(*pair)}, TEST_EXCEPTIONS)
 
     def test_an_upward_dependency_is_caught(self):

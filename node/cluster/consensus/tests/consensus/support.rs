@@ -3,24 +3,17 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rung_consensus::{
-    ByteStream, Committed, Consensus, ConsensusConfig, Group, GroupConfig, GroupStatus,
-    MeshNetwork, ProposeError, SNAPSHOT_STREAM, SnapshotSource, StateMachine,
+    Committed, Group, GroupConfig, GroupStatus, ProposeError, SnapshotSource, StateMachine,
 };
-use rung_proto::{ClusterId, Generation, GroupId, Incarnation, NodeId};
-use rung_transport::{
-    CertificateAuthority, Handlers, IncomingCall, KeyPair, Mesh, MeshConfig, MeshLimits,
-    NodeIdentity,
-};
-use rung_wal::disk::RealDisk;
-use rung_wal::{Wal, WalConfig};
-use tokio::sync::mpsc;
+use rung_proto::{ClusterId, GroupId, NodeId};
+use rung_test_nodes::BaseNode;
+use rung_transport::CertificateAuthority;
 
-pub const SERVICE: u16 = 3;
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Keeps all payloads in their order.
@@ -70,81 +63,11 @@ impl StateMachine for List {
     }
 }
 
-/// A node: its mesh, its log and its groups.
-pub struct Node {
-    pub id: NodeId,
-    pub mesh: Mesh,
-    pub wal: Wal,
-    pub consensus: Consensus,
-}
-
-impl Node {
-    /// Starts a node on a directory.
-    pub fn start(ca: &CertificateAuthority, id: u64, dir: &Path) -> Self {
-        let consensus: Arc<OnceLock<Consensus>> = Arc::default();
-        let mesh = mesh(ca, NodeId(id), Arc::clone(&consensus));
-        let (wal, _) = Wal::open(Arc::new(RealDisk), WalConfig::new(dir.join("wal"))).unwrap();
-        let config = ConsensusConfig {
-            node: NodeId(id),
-            generation: Generation(1),
-            dir: dir.join("groups"),
-            disk: Arc::new(RealDisk),
-            wal: wal.clone(),
-            network: Arc::new(MeshNetwork::new(mesh.clone(), SERVICE)),
-        };
-        let started = consensus.get_or_init(|| Consensus::start(config)).clone();
-        Self { id: NodeId(id), mesh, wal, consensus: started }
-    }
-
-    pub async fn stop(self) {
-        self.consensus.shutdown().await;
-        self.mesh.close().await;
-        let wal = self.wal.clone();
-        tokio::task::spawn_blocking(move || wal.close()).await.unwrap();
-    }
-}
-
-fn mesh(ca: &CertificateAuthority, id: NodeId, consensus: Arc<OnceLock<Consensus>>) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let csr = key.to_csr().unwrap();
-    let certificate = ca.sign(&csr, id, "dc", Duration::from_secs(3600), now_ms).unwrap();
-    let identity = NodeIdentity::new(&key, certificate, ca.certificate_der().to_vec()).unwrap();
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity,
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
-    let for_calls = Arc::clone(&consensus);
-    let handlers = Handlers {
-        call: Arc::new(move |call: IncomingCall| {
-            let consensus = for_calls.get().expect("nobody knows our address before the start");
-            let answer = consensus.handle(call.from.node, call.body);
-            Box::pin(async move { answer.await.map_err(Into::into) })
-        }),
-        stream: Arc::new(move |from, kind, header, stream| {
-            assert_eq!(kind, SNAPSHOT_STREAM);
-            let consensus = consensus.get().expect("as above").clone();
-            tokio::spawn(async move {
-                // The sender learns of a failure by the stream's end.
-                let _ = consensus.serve_stream(from.node, header, ByteStream::from(stream)).await;
-            });
-        }),
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|request, _| Box::pin(std::future::ready(Ok(request)))),
-        closed: mpsc::channel(1).0,
-    };
-    Mesh::start(config, handlers).unwrap()
-}
-
 /// Several nodes that know each other's addresses.
 pub struct Cluster {
     ca: CertificateAuthority,
     root: tempfile::TempDir,
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<BaseNode>,
 }
 
 impl Cluster {
@@ -165,7 +88,7 @@ impl Cluster {
     }
 
     pub fn start_node(&mut self, id: u64) {
-        let node = Node::start(&self.ca, id, &self.dir(id));
+        let node = BaseNode::start(&self.ca, NodeId(id), &self.dir(id));
         for other in &self.nodes {
             other.mesh.set_peer(node.id, node.mesh.local_addr());
             node.mesh.set_peer(other.id, other.mesh.local_addr());
@@ -184,7 +107,7 @@ impl Cluster {
         }
     }
 
-    pub fn node(&self, id: u64) -> &Node {
+    pub fn node(&self, id: u64) -> &BaseNode {
         self.nodes.iter().find(|node| node.id.0 == id).unwrap()
     }
 

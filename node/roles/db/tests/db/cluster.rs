@@ -2,44 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use rung_consensus::{
-    ByteStream, Consensus, ConsensusConfig, GroupConfig, MeshNetwork, SNAPSHOT_STREAM,
-};
+use rung_consensus::GroupConfig;
 use rung_db::{
     Copy, Database, Directory, Limits, ScramVerifier, Server, ServerConfig, ShardPlace, UserRecord,
 };
-use rung_proto::{ClusterId, Generation, GroupId, Incarnation, NodeId};
+use rung_proto::{ClusterId, GroupId, NodeId};
 use rung_shard::{CopyState, First, Shard, ShardConfig};
-use rung_transport::{
-    CertificateAuthority, Handlers, IncomingCall, KeyPair, Mesh, MeshConfig, MeshLimits,
-    NodeIdentity, StreamKind,
-};
-use rung_wal::disk::RealDisk;
-use rung_wal::{Wal, WalConfig};
+use rung_test_nodes::{BaseNode, connect_all};
+use rung_transport::{CertificateAuthority, StreamKind};
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use crate::client::Client;
 
 /// Nothing in these tests takes that long unless it is broken.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 pub const PASSWORD: &str = "correct horse";
-const SERVICE: u16 = 3;
 const SQL_STREAM: StreamKind = StreamKind(6);
 const POSTGRES_STREAM: StreamKind = StreamKind(8);
 
 pub struct Node {
     pub id: NodeId,
-    pub mesh: Mesh,
-    pub server: Arc<OnceLock<Server>>,
+    pub server: Arc<Server>,
     pub shard: Option<Shard>,
     pub directory: watch::Sender<Arc<Directory>>,
-    pub consensus: Consensus,
-    wal: Wal,
+    pub base: BaseNode,
 }
 
 /// Some nodes. The first ones hold copies of the database `app`.
@@ -89,11 +79,7 @@ impl Cluster {
             for id in 1..=nodes {
                 all.push(start_node(&ca, id, &dir.path().join(id.to_string()), &change).await);
             }
-            for node in &all {
-                for other in all.iter().filter(|other| other.id != node.id) {
-                    node.mesh.set_peer(other.id, other.mesh.local_addr());
-                }
-            }
+            connect_all(all.iter().map(|node| &node.base));
             let voters: BTreeSet<NodeId> = (1..=copies).map(NodeId).collect();
             for node in all.iter_mut().take(copies as usize) {
                 node.open(dir.path(), &limits, First::Create { voters: voters.clone() }).await;
@@ -167,11 +153,11 @@ impl Node {
         group.election = (Duration::from_millis(400), Duration::from_millis(800));
         let mut config = ShardConfig::new(dir.join(format!("shard-{}", self.id.0)), group, self.id);
         config.limits.clone_from(limits);
-        self.shard = Some(Shard::open(config, &self.consensus, first).await.unwrap());
+        self.shard = Some(Shard::open(config, &self.base.consensus, first).await.unwrap());
     }
 
     pub fn server(&self) -> &Server {
-        self.server.get().unwrap()
+        &self.server
     }
 
     pub fn client(&self) -> Client {
@@ -191,10 +177,7 @@ impl Drop for Cluster {
                 if let Some(shard) = &node.shard {
                     shard.close().await;
                 }
-                node.consensus.shutdown().await;
-                node.mesh.close().await;
-                let wal = node.wal.clone();
-                tokio::task::spawn_blocking(move || wal.close()).await.unwrap();
+                node.base.stop().await;
                 // The mesh's handlers keep the log's files open. Deleted but not truncated, they
                 // would hold 64 MiB for each node until the last test has finished.
                 let segments = self.dir.path().join(node.id.0.to_string()).join("wal");
@@ -212,21 +195,8 @@ async fn start_node(
     dir: &std::path::Path,
     change: &impl Fn(&mut ServerConfig),
 ) -> Node {
-    std::fs::create_dir_all(dir).unwrap();
-    let consensus: Arc<OnceLock<Consensus>> = Arc::default();
-    let server: Arc<OnceLock<Server>> = Arc::default();
     let id = NodeId(id);
-    let mesh = mesh(ca, id, Arc::clone(&consensus), Arc::clone(&server));
-    let (wal, _) = Wal::open(Arc::new(RealDisk), WalConfig::new(dir.join("wal"))).unwrap();
-    let config = ConsensusConfig {
-        node: id,
-        generation: Generation(1),
-        dir: dir.join("groups"),
-        disk: Arc::new(RealDisk),
-        wal: wal.clone(),
-        network: Arc::new(MeshNetwork::new(mesh.clone(), SERVICE)),
-    };
-    let started = consensus.get_or_init(|| Consensus::start(config)).clone();
+    let base = BaseNode::start(ca, id, dir);
     let directory = watch::Sender::new(Arc::default());
     let mut config = ServerConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
@@ -236,7 +206,7 @@ async fn start_node(
         node_name: format!("n{id}"),
         dc: "dc".to_owned(),
         directory: directory.subscribe(),
-        mesh: Some(mesh.clone()),
+        mesh: Some(base.mesh.clone()),
         stream_kind: SQL_STREAM,
         postgres: watch::channel(Arc::default()).1,
         postgres_streams: POSTGRES_STREAM,
@@ -256,54 +226,12 @@ async fn start_node(
         user("other", Some(vec!["other".to_owned()]), false),
         user("rung", None, true),
     ];
-    let listening = Server::start(config, |server| server.set_users(users)).unwrap();
-    assert!(server.set(listening).is_ok());
-    Node { id, mesh, server, shard: None, directory, consensus: started, wal }
-}
-
-fn mesh(
-    ca: &CertificateAuthority,
-    id: NodeId,
-    consensus: Arc<OnceLock<Consensus>>,
-    server: Arc<OnceLock<Server>>,
-) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let csr = key.to_csr().unwrap();
-    let certificate = ca.sign(&csr, id, "dc", Duration::from_secs(3600), now_ms).unwrap();
-    let identity = NodeIdentity::new(&key, certificate, ca.certificate_der().to_vec()).unwrap();
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity,
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
-    let for_calls = Arc::clone(&consensus);
-    let handlers = Handlers {
-        call: Arc::new(move |call: IncomingCall| {
-            let consensus = for_calls.get().expect("nobody knows our address before the start");
-            let answer = consensus.handle(call.from.node, call.body);
-            Box::pin(async move { answer.await.map_err(Into::into) })
-        }),
-        stream: Arc::new(move |from, kind, header, stream| {
-            if kind == SQL_STREAM {
-                server.get().expect("as above").serve_stream(from, header, stream);
-                return;
-            }
-            assert_eq!(kind, SNAPSHOT_STREAM);
-            let consensus = consensus.get().expect("as above").clone();
-            tokio::spawn(async move {
-                // The sender learns of a failure by the stream's end.
-                let _ = consensus.serve_stream(from.node, header, ByteStream::from(stream)).await;
-            });
-        }),
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|request: Bytes, _| Box::pin(std::future::ready(Ok(request)))),
-        closed: mpsc::channel(1).0,
-    };
-    Mesh::start(config, handlers).unwrap()
+    let server = Arc::new(Server::start(config, |server| server.set_users(users)).unwrap());
+    let for_streams = Arc::clone(&server);
+    base.serve_streams(SQL_STREAM, move |from, header, stream| {
+        for_streams.serve_stream(from, header, stream);
+    });
+    Node { id, server, shard: None, directory, base }
 }
 
 /// Waits until the condition holds.

@@ -155,7 +155,7 @@ fn a_write_at_the_stream_limit_of_either_node_is_refused_and_the_session_continu
     }
     let mut clients = [other.client(), other.client()];
     for (node, client) in [other, primary].into_iter().zip(&mut clients) {
-        let (budget, tenant) = (node.mesh.budgets().remove(1), rung_budget::Tenant::NODE);
+        let (budget, tenant) = (node.base.mesh.budgets().remove(1), rung_budget::Tenant::NODE);
         let all: Vec<_> = std::iter::from_fn(|| budget.try_take(tenant, 1).ok()).collect();
         assert_eq!(client.query("INSERT INTO t VALUES (1)").err().as_deref(), Some("53300"));
         drop(all);

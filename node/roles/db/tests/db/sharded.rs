@@ -107,7 +107,7 @@ impl Sharded {
         let mut config = ShardConfig::new(self.dir.path().join(number.to_string()), group, node.id);
         config.limits.clone_from(&self.cluster.limits);
         let first = First::Create { voters: BTreeSet::from([node.id]) };
-        let opening = Shard::open(config, &node.consensus, first);
+        let opening = Shard::open(config, &node.base.consensus, first);
         let shard = self.cluster.runtime.block_on(opening).unwrap();
         eventually("the new shard has a primary", || {
             matches!(*shard.state().borrow(), CopyState::Primary { .. })

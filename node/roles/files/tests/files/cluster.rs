@@ -2,31 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rung_bucket::{Body, Bucket, BucketError, NewObject, Object};
-use rung_consensus::{ByteStream, Consensus, ConsensusConfig, GroupConfig, MeshNetwork};
+use rung_consensus::GroupConfig;
 use rung_files::{BucketSettings, Files, FilesConfig, Limits};
 use rung_proto::soft::BucketStatus;
-use rung_proto::{ClusterId, Generation, GroupId, Incarnation, NodeId};
+use rung_proto::{ClusterId, GroupId, NodeId};
 use rung_runtime::{Actors, Supervisor};
 use rung_shard::{Database, Directory, First, Shard, ShardConfig, ShardPlace};
-use rung_transport::{
-    CertificateAuthority, Handlers, IncomingCall, KeyPair, Mesh, MeshConfig, MeshLimits,
-    NodeIdentity, StreamKind,
-};
-use rung_wal::disk::RealDisk;
-use rung_wal::{Wal, WalConfig};
-use tokio::sync::{mpsc, watch};
+use rung_test_nodes::{BaseNode, connect_all, serve_raft};
+use rung_transport::{CertificateAuthority, StreamKind};
+use tokio::sync::watch;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const MIB: usize = 1 << 20;
-const RAFT_SERVICE: u16 = 3;
 const SERVICE: u16 = 18;
 const STREAM: StreamKind = StreamKind(11);
 const GROUP: GroupId = GroupId(9);
@@ -52,9 +47,7 @@ pub struct Node {
     dir: PathBuf,
     replica: Mutex<Option<Replica>>,
     directory: watch::Sender<Arc<Directory>>,
-    mesh: Mesh,
-    consensus: Consensus,
-    wal: Wal,
+    base: BaseNode,
 }
 
 #[derive(Default)]
@@ -89,11 +82,7 @@ impl Cluster {
             Node::start(&ca, NodeId(id), dir.path().join(id.to_string()), limits)
         };
         let cluster = Self { nodes: (1..=nodes).map(start).collect(), dir };
-        for node in &cluster.nodes {
-            for other in &cluster.nodes {
-                node.mesh.set_peer(other.id, other.mesh.local_addr());
-            }
-        }
+        connect_all(cluster.nodes.iter().map(|node| &node.base));
         cluster.configure(&SETTINGS);
         for node in &cluster.nodes[..replicas as usize] {
             node.open(First::Create { voters: (1..=replicas).map(NodeId).collect() }).await;
@@ -167,33 +156,19 @@ impl Cluster {
             node.close().await;
         }
         for node in &self.nodes {
-            node.consensus.shutdown().await;
-            node.mesh.close().await;
-            let wal = node.wal.clone();
-            tokio::task::spawn_blocking(move || wal.close()).await.unwrap();
+            node.base.stop().await;
         }
     }
 }
 
 impl Node {
     fn start(ca: &CertificateAuthority, id: NodeId, dir: PathBuf, limits: Limits) -> Self {
-        std::fs::create_dir_all(&dir).unwrap();
-        let (services, faults) = (Arc::new(OnceLock::new()), Arc::default());
-        let mesh = mesh(ca, id, &services, &faults);
-        let (wal, _) = Wal::open(Arc::new(RealDisk), WalConfig::new(dir.join("wal"))).unwrap();
-        let consensus = Consensus::start(ConsensusConfig {
-            node: id,
-            generation: Generation(1),
-            dir: dir.join("groups"),
-            disk: Arc::new(RealDisk),
-            wal: wal.clone(),
-            network: Arc::new(MeshNetwork::new(mesh.clone(), RAFT_SERVICE)),
-        });
+        let (base, faults) = (BaseNode::start(ca, id, &dir), Arc::default());
         let directory = watch::Sender::new(Arc::default());
         let files = Files::new(FilesConfig {
             node: id,
             dc: "dc".to_owned(),
-            mesh: mesh.clone(),
+            mesh: base.mesh.clone(),
             service: SERVICE,
             stream_kind: STREAM,
             root: dir.join("blobs"),
@@ -201,9 +176,9 @@ impl Node {
             runtime: tokio::runtime::Handle::current(),
             limits,
         });
-        assert!(services.set((consensus.clone(), files.clone())).is_ok());
+        serve(&base, &files, &faults);
         let (bucket, replica) = (files.bucket("app"), Mutex::default());
-        Self { id, files, bucket, faults, dir, replica, directory, mesh, consensus, wal }
+        Self { id, files, bucket, faults, dir, replica, directory, base }
     }
 
     async fn open(&self, first: First) {
@@ -211,7 +186,7 @@ impl Node {
         group.heartbeat = Duration::from_millis(100);
         group.election = (Duration::from_millis(1000), Duration::from_millis(2000));
         let config = ShardConfig::new(self.dir.join("store"), group, self.id);
-        let shard = Shard::open(config, &self.consensus, first).await.unwrap();
+        let shard = Shard::open(config, &self.base.consensus, first).await.unwrap();
         let (status, actor) = self.files.replica("app", shard.clone()).unwrap();
         let supervisor = Supervisor::root(Actors::new());
         supervisor.spawn(actor, drop).keep();
@@ -227,7 +202,7 @@ impl Node {
 
     pub async fn kill(&self) {
         self.faults.lock().unwrap().is_dead = true;
-        self.mesh.close().await;
+        self.base.mesh.close().await;
         self.close().await;
     }
 
@@ -266,58 +241,28 @@ impl Node {
     }
 }
 
-fn mesh(
-    ca: &CertificateAuthority,
-    id: NodeId,
-    services: &Arc<OnceLock<(Consensus, Files)>>,
-    faults: &Arc<Mutex<Faults>>,
-) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let certificate = ca.sign(&key.to_csr().unwrap(), id, "dc", Duration::from_secs(3600), now_ms);
-    let identity = NodeIdentity::new(&key, certificate.unwrap(), ca.certificate_der().to_vec());
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity: identity.unwrap(),
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
-    let [for_calls, for_streams] = [(); 2].map(|()| (Arc::clone(services), Arc::clone(faults)));
-    let handlers = Handlers {
-        call: Arc::new(move |call: IncomingCall| {
-            let (consensus, files) = for_calls.0.get().unwrap();
-            if call.service != SERVICE {
-                let reply = consensus.handle(call.from.node, call.body);
-                return Box::pin(async move { reply.await.map_err(Into::into) });
-            }
-            let reply = files.serve_call(call);
-            let Some(executed) = for_calls.1.lock().unwrap().lose_reply.take() else {
-                return reply;
-            };
-            Box::pin(async move {
-                reply.await.unwrap();
-                executed.send(()).unwrap();
-                std::future::pending().await
-            })
-        }),
-        stream: Arc::new(move |from, kind, header, stream| {
-            let (consensus, files) = for_streams.0.get().unwrap().clone();
-            let mut faults = for_streams.1.lock().unwrap();
-            match &mut faults.stalled {
-                _ if kind != STREAM => drop(tokio::spawn(async move {
-                    consensus.serve_stream(from.node, header, ByteStream::from(stream)).await
-                })),
-                Some(stalled) => stalled.push(stream),
-                None => files.serve_stream(header, stream),
-            }
-        }),
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|request, _| Box::pin(std::future::ready(Ok(request)))),
-        closed: mpsc::channel(1).0,
-    };
-    Mesh::start(config, handlers).unwrap()
+fn serve(base: &BaseNode, files: &Files, faults: &Arc<Mutex<Faults>>) {
+    let [for_calls, for_streams] = [(); 2].map(|()| (files.clone(), Arc::clone(faults)));
+    base.serve_calls(move |consensus, call| {
+        let (files, faults) = &for_calls;
+        if call.service != SERVICE {
+            return serve_raft(consensus, call);
+        }
+        let reply = files.serve_call(call);
+        let Some(executed) = faults.lock().unwrap().lose_reply.take() else { return reply };
+        Box::pin(async move {
+            reply.await.unwrap();
+            executed.send(()).unwrap();
+            std::future::pending().await
+        })
+    });
+    base.serve_streams(STREAM, move |_, header, stream| {
+        let (files, mut faults) = (&for_streams.0, for_streams.1.lock().unwrap());
+        match &mut faults.stalled {
+            Some(stalled) => stalled.push(stream),
+            None => files.serve_stream(header, stream),
+        }
+    });
 }
 
 /// Bytes that differ for every seed and in every MiB.

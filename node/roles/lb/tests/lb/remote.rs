@@ -2,20 +2,18 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use rung_lb::{
     AppRoute, Balancer, PROXY_STREAM, Place, REFUSED, RoutingTable, Target, TargetState,
     UNREACHABLE, parse_stream_header,
 };
-use rung_proto::{ClusterId, Generation, Incarnation, InstanceId, NodeId};
-use rung_transport::{
-    CertificateAuthority, Handlers, KeyPair, Mesh, MeshConfig, MeshLimits, NodeIdentity,
-};
+use rung_proto::{ClusterId, InstanceId, NodeId};
+use rung_test_nodes::start_mesh;
+use rung_transport::{CertificateAuthority, Mesh};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
 
 use crate::harness::*;
 
@@ -29,30 +27,9 @@ struct Owner {
 }
 
 fn mesh(ca: &CertificateAuthority, node: u64, stream: rung_transport::StreamHandler) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let hour = Duration::from_secs(3600);
-    let certificate = ca.sign(&key.to_csr().unwrap(), NodeId(node), "here", hour, now_ms).unwrap();
-    let identity = NodeIdentity::new(&key, certificate, ca.certificate_der().to_vec()).unwrap();
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity,
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
-    let handlers = Handlers {
-        call: Arc::new(|_| Box::pin(async { Ok(bytes::Bytes::new()) })),
-        stream,
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|_, _| {
-            let failure = rung_proto::Failure::new(rung_proto::Code::TokenInvalid, "no joins");
-            Box::pin(async { Err(failure) })
-        }),
-        closed: mpsc::channel(8).0,
-    };
-    Mesh::start(config, handlers).unwrap()
+    let call: rung_transport::CallHandler =
+        Arc::new(|_| Box::pin(async { Ok(bytes::Bytes::new()) }));
+    start_mesh(ca, NodeId(node), "here", call, stream)
 }
 
 impl Owner {

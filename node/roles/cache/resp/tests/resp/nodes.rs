@@ -3,15 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rung_proto::{ClusterId, Generation, Incarnation, NodeId};
+use rung_proto::{ClusterId, NodeId};
 use rung_resp::{CODE_REFUSED, Directories, Directory, Member, Peer, Peers, Server, Tell};
-use rung_transport::{
-    CertificateAuthority, Handlers, KeyPair, Mesh, MeshConfig, MeshLimits, NodeIdentity,
-};
+use rung_test_nodes::start_mesh;
+use rung_transport::{CertificateAuthority, Mesh, StreamHandler};
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
 
 use crate::support::{Client, add_apps, eventually, server_without_apps};
 
@@ -77,37 +74,19 @@ impl Peers for TestPeers {
 }
 
 fn mesh(ca: &CertificateAuthority, id: NodeId, server: Slot, accepted: Arc<AtomicUsize>) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let csr = key.to_csr().unwrap();
-    let certificate = ca.sign(&csr, id, "dc", Duration::from_secs(3600), now_ms).unwrap();
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity: NodeIdentity::new(&key, certificate, ca.certificate_der().to_vec()).unwrap(),
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
     let unanswered = Mutex::default();
-    let handlers = Handlers {
-        call: Arc::new(|_| panic!("nobody calls")),
-        stream: Arc::new(move |_, _, header, mut stream| {
-            let Some(server) = get(&server) else {
-                if id != NodeId(4) {
-                    return stream.abort(CODE_REFUSED);
-                }
-                let mut unanswered: MutexGuard<'_, Vec<_>> = unanswered.lock().unwrap();
-                return unanswered.push(stream);
-            };
-            accepted.fetch_add(1, Ordering::Relaxed);
-            server.serve_stream(&header, stream);
-        }),
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|request, _| Box::pin(std::future::ready(Ok(request)))),
-        closed: mpsc::channel(1).0,
-    };
-    Mesh::start(config, handlers).unwrap()
+    let stream: StreamHandler = Arc::new(move |_, _, header, mut stream| {
+        let Some(server) = get(&server) else {
+            if id != NodeId(4) {
+                return stream.abort(CODE_REFUSED);
+            }
+            let mut unanswered: MutexGuard<'_, Vec<_>> = unanswered.lock().unwrap();
+            return unanswered.push(stream);
+        };
+        accepted.fetch_add(1, Ordering::Relaxed);
+        server.serve_stream(&header, stream);
+    });
+    start_mesh(ca, id, "dc", Arc::new(|_| panic!("unexpected call")), stream)
 }
 
 /// Takes messages to the other nodes, one after the other. A message on the channel `thread-name`

@@ -3,30 +3,23 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use rung_amqp::{Directory, Limits, Place, Server, ServerConfig, UserRecord};
-use rung_consensus::{
-    ByteStream, Consensus, ConsensusConfig, GroupConfig, MeshNetwork, SNAPSHOT_STREAM,
-};
-use rung_proto::{ClusterId, Generation, GroupId, Incarnation, NodeId};
+use rung_consensus::GroupConfig;
+use rung_proto::{ClusterId, GroupId, NodeId};
 use rung_queue::{Broker, BrokerConfig, QueueFigures};
 use rung_scram::ScramVerifier;
 use rung_shard::{Cancel, First, Shard, ShardConfig, Verdict};
-use rung_transport::{
-    CertificateAuthority, Handlers, IncomingCall, KeyPair, Mesh, MeshConfig, MeshLimits,
-    NodeIdentity, StreamKind,
-};
-use rung_wal::disk::RealDisk;
-use rung_wal::{Wal, WalConfig};
+use rung_test_nodes::{BaseNode, connect_all};
+use rung_transport::{CertificateAuthority, Mesh, StreamKind};
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 /// Nothing in these tests takes that long unless it is broken.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 pub const PASSWORD: &str = "correct-horse";
-const SERVICE: u16 = 3;
 const QUEUE_STREAM: StreamKind = StreamKind(7);
 
 /// Some nodes. The first ones hold copies of the queues of `app`.
@@ -38,12 +31,10 @@ pub struct Cluster {
 
 pub struct Node {
     pub id: NodeId,
-    pub server: Arc<OnceLock<Server>>,
+    pub server: Arc<Server>,
     copy: Mutex<Option<Copy>>,
     directory: watch::Sender<Arc<Directory>>,
-    mesh: Mesh,
-    consensus: Consensus,
-    wal: Wal,
+    base: BaseNode,
 }
 
 #[derive(Clone)]
@@ -82,11 +73,7 @@ impl Cluster {
                 let dir = dir.path().join(id.to_string());
                 all.push(start_node(&ca, NodeId(id), &dir, limits.clone()));
             }
-            for node in &all {
-                for other in all.iter().filter(|other| other.id != node.id) {
-                    node.mesh.set_peer(other.id, other.mesh.local_addr());
-                }
-            }
+            connect_all(all.iter().map(|node| &node.base));
             let voters: BTreeSet<NodeId> = (1..=copies).map(NodeId).collect();
             for node in all.iter().take(copies as usize) {
                 let mut group = GroupConfig::new(GroupId(9), "queue/app");
@@ -98,7 +85,7 @@ impl Cluster {
                 change_broker(&mut config);
                 let first = First::Create { voters: voters.clone() };
                 let shard = ShardConfig::new(store, group, node.id);
-                let shard = Shard::open(shard, &node.consensus, first).await.unwrap();
+                let shard = Shard::open(shard, &node.base.consensus, first).await.unwrap();
                 let broker = Broker::start(shard.clone(), config.clone());
                 *node.copy.lock().unwrap() = Some(Copy { shard, broker, config });
             }
@@ -161,7 +148,7 @@ impl Cluster {
         let node = &self.nodes[node];
         let copy = node.copy.lock().unwrap().take().unwrap();
         self.runtime.block_on(async {
-            node.mesh.close().await;
+            node.base.mesh.close().await;
             copy.broker.close().await;
             copy.shard.close().await;
         });
@@ -201,7 +188,7 @@ impl Cluster {
 
 impl Node {
     pub fn server(&self) -> &Server {
-        self.server.get().unwrap()
+        &self.server
     }
 
     pub fn url(&self) -> String {
@@ -214,7 +201,7 @@ impl Node {
 
     /// A further server for clients of this node.
     pub fn another_server(&self) -> Server {
-        start_server(self.id, self.directory.subscribe(), self.mesh.clone(), Limits::default())
+        start_server(self.id, self.directory.subscribe(), self.base.mesh.clone(), Limits::default())
     }
 
     /// Says who leads.
@@ -240,34 +227,21 @@ impl Drop for Cluster {
                     copy.broker.close().await;
                     copy.shard.close().await;
                 }
-                node.consensus.shutdown().await;
-                node.mesh.close().await;
-                let wal = node.wal.clone();
-                tokio::task::spawn_blocking(move || wal.close()).await.unwrap();
+                node.base.stop().await;
             }
         });
     }
 }
 
 fn start_node(ca: &CertificateAuthority, id: NodeId, dir: &Path, limits: Limits) -> Node {
-    std::fs::create_dir_all(dir).unwrap();
-    let consensus: Arc<OnceLock<Consensus>> = Arc::default();
-    let server: Arc<OnceLock<Server>> = Arc::default();
-    let mesh = mesh(ca, id, Arc::clone(&consensus), Arc::clone(&server));
-    let (wal, _) = Wal::open(Arc::new(RealDisk), WalConfig::new(dir.join("wal"))).unwrap();
-    let config = ConsensusConfig {
-        node: id,
-        generation: Generation(1),
-        dir: dir.join("groups"),
-        disk: Arc::new(RealDisk),
-        wal: wal.clone(),
-        network: Arc::new(MeshNetwork::new(mesh.clone(), SERVICE)),
-    };
-    let started = consensus.get_or_init(|| Consensus::start(config)).clone();
+    let base = BaseNode::start(ca, id, dir);
     let directory = watch::Sender::new(Arc::default());
-    let listening = start_server(id, directory.subscribe(), mesh.clone(), limits);
-    assert!(server.set(listening).is_ok());
-    Node { id, server, copy: Mutex::default(), directory, mesh, consensus: started, wal }
+    let server = Arc::new(start_server(id, directory.subscribe(), base.mesh.clone(), limits));
+    let for_streams = Arc::clone(&server);
+    base.serve_streams(QUEUE_STREAM, move |from, header, stream| {
+        for_streams.serve_stream(from, header, stream);
+    });
+    Node { id, server, copy: Mutex::default(), directory, base }
 }
 
 fn start_server(
@@ -287,50 +261,6 @@ fn start_server(
     };
     let user = UserRecord { name: "app".into(), verifier: ScramVerifier::new(PASSWORD) };
     Server::start(config, vec![user]).unwrap()
-}
-
-fn mesh(
-    ca: &CertificateAuthority,
-    id: NodeId,
-    consensus: Arc<OnceLock<Consensus>>,
-    server: Arc<OnceLock<Server>>,
-) -> Mesh {
-    let key = KeyPair::generate().unwrap();
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let csr = key.to_csr().unwrap();
-    let certificate = ca.sign(&csr, id, "dc", Duration::from_secs(3600), now_ms).unwrap();
-    let config = MeshConfig {
-        bind: "127.0.0.1:0".parse().unwrap(),
-        identity: NodeIdentity::new(&key, certificate, ca.certificate_der().to_vec()).unwrap(),
-        incarnation: Incarnation(1),
-        generation: Generation(1),
-        authorise: Arc::new(|_| Ok(())),
-        limits: MeshLimits::default(),
-    };
-    let for_calls = Arc::clone(&consensus);
-    let handlers = Handlers {
-        call: Arc::new(move |call: IncomingCall| {
-            let consensus = for_calls.get().expect("nobody knows our address before the start");
-            let answer = consensus.handle(call.from.node, call.body);
-            Box::pin(async move { answer.await.map_err(Into::into) })
-        }),
-        stream: Arc::new(move |from, kind, header, stream| {
-            if kind == QUEUE_STREAM {
-                server.get().expect("as above").serve_stream(from, header, stream);
-                return;
-            }
-            assert_eq!(kind, SNAPSHOT_STREAM);
-            let consensus = consensus.get().expect("as above").clone();
-            tokio::spawn(async move {
-                // The sender learns of a failure by the stream's end.
-                let _ = consensus.serve_stream(from.node, header, ByteStream::from(stream)).await;
-            });
-        }),
-        datagram: mpsc::channel(1).0,
-        join: Arc::new(|request, _| Box::pin(std::future::ready(Ok(request)))),
-        closed: mpsc::channel(1).0,
-    };
-    Mesh::start(config, handlers).unwrap()
 }
 
 /// Waits until something holds that nobody tells of.
