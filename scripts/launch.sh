@@ -40,7 +40,11 @@ build() {
     [ "$profile" != demo ] || minutes='5 to 10'
     say "building (the first build compiles about 350 crates: $minutes minutes on two cores) ..."
     # Cargo reports each crate on standard error, with a progress bar on a terminal.
-    (cd "$root" && cargo build --profile "$profile" -p rung-node -p rung-control -p photos -p hello)
+    if [ "$profile" = demo ]; then
+        "$root/scripts/ci/build.sh" demo
+    else
+        (cd "$root" && cargo build --release -p rung-node -p rung-control -p photos -p hello)
+    fi
 }
 
 alive() { # DIR NODE

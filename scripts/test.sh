@@ -17,8 +17,6 @@ export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 export PYTHONDONTWRITEBYTECODE=1
 [ "${1:-}" != server ] || exec python3 tests/server/main.py "${@:2}"
 unset RUNG_DATA RUNG_BIN RUNG_LOG
-# Incremental data costs time and gigabytes, but changing the mode compiles every crate again.
-compgen -G 'target/debug/incremental/*' >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 case ${1:-} in
     '' | ci | clusters | citus) ;;
@@ -39,9 +37,7 @@ mkdir -p target
 scripts/ci/install-test-tools.sh compiler
 scripts/ci/install-test-tools.sh >target/install.log 2>&1 &
 installer=$!
-# Always for the whole workspace: for fewer crates, cargo would select other features of the
-# dependencies and compile those again.
-build() { cargo build --workspace --message-format json-render-diagnostics "$@"; }
+build() { scripts/ci/build.sh --message-format json-render-diagnostics "$@"; }
 status=0
 # `--tests` leaves out the cluster tests, and overrides `--test`.
 { build --bins --tests && build --test cluster; } >target/test-artifacts.json || status=$?

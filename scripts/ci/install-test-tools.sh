@@ -176,7 +176,7 @@ install_postgres_17() {
 
 install_compiler() {
     have cc || install_packages gcc
-    have cargo || die "cargo is not installed; install Rust 1.91 or newer, for example with rustup"
+    have cargo || die "cargo is not installed; install Rust 1.95 or newer, for example with rustup"
     cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
     cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
 }
