@@ -164,16 +164,24 @@ pub(crate) async fn start(
 pub(crate) async fn collect(
     node: &Node,
     wanted: LogSearch,
-) -> Result<(Vec<LogMatch>, Vec<String>), Failure> {
+) -> Result<(Vec<LogMatch>, Vec<LogGap>), Failure> {
     let (mut records, mut lines, mut gaps) = (start(node, wanted).await?, Vec::new(), Vec::new());
     while let Some(record) = records.recv().await {
         match record {
             LogRecord::Line(line) => lines.push(line),
-            LogRecord::Gap(gap) if gap.reason != GapReason::Limit => gaps.push(gap.message),
+            LogRecord::Gap(gap) if gap.reason != GapReason::Limit => gaps.push(gap),
             _ => {}
         }
     }
     Ok((lines, gaps))
+}
+
+/// Whether the gap is that of a live node, which may fill it in another search.
+pub(crate) fn is_transient(node: &Node, wanted: &LogSearch, gap: &LogGap) -> bool {
+    matches!(gap.reason, GapReason::Unreachable | GapReason::Incomplete)
+        && origins(node, wanted).iter().any(|(_, name, origin)| {
+            gap.node.as_ref() == Some(name) && matches!(origin, Origin::Local | Origin::Peer)
+        })
 }
 
 /// Summarizes the newest requests of one app, or of all.
@@ -190,7 +198,8 @@ pub(crate) async fn top(
         since_ms: Some(since_ms),
         ..LogSearch::default()
     };
-    let (lines, warnings) = collect(node, wanted).await?;
+    let (lines, gaps) = collect(node, wanted).await?;
+    let warnings = gaps.into_iter().map(|gap| gap.message).collect();
     let summary = tokio::task::spawn_blocking(move || rung_logs::summarize(&lines, order)).await;
     let failed =
         |error| Failure::new(Code::Internal, "cannot summarize the requests").because(error);

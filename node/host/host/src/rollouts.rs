@@ -88,7 +88,8 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
     let view = node.host.view();
     let searched = join(requests(watching.since_ms(), None), baseline).await;
     // A failed search is repeated until the watch times out.
-    let (Some(mut recent), Some(baseline)) = searched else { return };
+    let (Some(mut recent), baseline) = searched else { return };
+    let baseline = baseline.unwrap_or_default();
     let update = match watching.judge(&recent, &baseline, state, &view) {
         Verdict::Undecided => return,
         Verdict::Update(update) => update,
@@ -110,10 +111,14 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
     propose(&node.host.control, Command::AdvanceOperation { id, update }, None).await;
 }
 
+/// Returns `None` if the search fails, so that a busy cluster does not look like an idle app.
 async fn search(node: &Node, wanted: LogSearch) -> Option<Vec<LogMatch>> {
-    let result = log_search::collect(node, wanted).await;
+    let result = log_search::collect(node, wanted.clone()).await;
     let result = result.inspect_err(|failure| tracing::warn!(%failure, "cannot watch a release"));
-    result.map(|(lines, _)| lines).ok()
+    let (lines, gaps) = result.ok()?;
+    let is_unknown =
+        lines.is_empty() && gaps.iter().any(|gap| log_search::is_transient(node, &wanted, gap));
+    (!is_unknown).then_some(lines)
 }
 
 fn failing_routes(requests: &[LogMatch]) -> String {
