@@ -1,5 +1,5 @@
 //! Sets and gets keys of a cache for some time, and prints how many and how long each took. It
-//! speaks Redis' protocol and memcached's, so that `scripts/bench/bench-cache.sh` compares servers by
+//! speaks Redis' protocol and memcached's, so that `scripts/bench.sh cache` compares servers by
 //! the same work.
 
 use std::time::{Duration, Instant};

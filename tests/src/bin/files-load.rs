@@ -1,4 +1,4 @@
-//! A load generator for S3 servers, for `scripts/bench/bench-files.sh`. It sends unsigned payloads over
+//! A load generator for S3 servers, for `scripts/bench.sh files`. It sends unsigned payloads over
 //! blocking sockets and discards what it reads, so that it takes little CPU time from the server.
 //!
 //! The endpoint and the keys come from the variables that `ctl files env` prints.

@@ -1,6 +1,6 @@
 //! `packet-delay QUEUE MILLISECONDS`: delays the packets that a rule of iptables
 //! (`-j NFQUEUE --queue-num QUEUE`) hands over, until it is killed. For
-//! `scripts/bench/bench-db.sh`, on kernels without netem.
+//! `scripts/bench.sh db`, on kernels without netem.
 
 use std::process::ExitCode;
 use std::time::Duration;

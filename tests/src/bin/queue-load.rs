@@ -1,6 +1,6 @@
 //! Publishes jobs to a queue for some time, each confirmed, then consumes them all, each
 //! acknowledged, and prints both rates. It speaks AMQP 0-9-1 and NATS' JetStream, so that
-//! `scripts/bench/bench-queue.sh` compares servers by the same work.
+//! `scripts/bench.sh queue` compares servers by the same work.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
