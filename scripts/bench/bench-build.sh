@@ -2,7 +2,7 @@
 # Measures the CPU seconds (user + system) of the build in scripts/launch.sh, from an empty
 # target directory. Downloads are not counted.
 #
-#   scripts/bench/bench-build.sh [demo] [COMMIT...]      default: the release build of HEAD
+#   scripts/bench.sh build [demo] [COMMIT...]      default: the release build of HEAD
 #
 # Only figures from the same machine are comparable. Uncommitted changes are not measured.
 set -euo pipefail
@@ -25,6 +25,7 @@ measure() { # COMMIT
         cargo fetch --quiet
         # An empty wrapper turns off a compiler cache such as sccache.
         export CARGO_TARGET_DIR=$dir/source/target RUSTC_WRAPPER=
+        if [ "$profile" = demo ] && [ -e scripts/ci/build.sh ]; then command=(scripts/ci/build.sh demo); fi
         TIMEFORMAT='%U %S %R'
         { time "${command[@]}" 2>&3; } 3>&2 2>"$dir/time"
     )

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, wait_for
 
 DATABASES = {"embedded": (), "pg": ("--engine", "postgres")}
 SPIN = "while :; do :; done"
@@ -75,7 +75,7 @@ def observe(rung: Cluster, busy: int, seconds: int) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rung", type=Path, default=Path("target/release"))
+    parser.add_argument("--rung", type=Path, default=BIN)
     parser.add_argument("--seconds", type=int, default=600)
     options, cores = parser.parse_args(), sorted(os.sched_getaffinity(0))
     if len(cores) < 2:

@@ -1,4 +1,17 @@
-"""The cache of Rung, Redis and memcached under the same work. See bench-cache.sh."""
+#!/usr/bin/env python3
+"""Measures the cache beside redis-server and memcached, by turns on the same machine: setting and
+getting small texts over 50 connections, one command at a time, in pipelines of 16, and 16 by MGET. Prints
+commands per second, CPU time of the server per command, the longest waits, and what loses.
+Beside it stands the way through another node, which has all keys.
+
+  scripts/bench.sh cache [--seconds 3] [--rounds 3] [--bytes 64] [--pipelines 1,16]
+                         [--only rung,far,redis,memcached] [--connections 50]
+  scripts/bench.sh cache --data-threads 4       CPU time per thread, with the keys on another node
+  scripts/bench.sh cache --durable              `[redis]` beside Redis with `appendfsync always`
+  scripts/bench.sh cache --failover-mib 1024    failovers of `[redis]` with that much data
+  scripts/bench.sh cache --memory-for SECONDS   how much memory a cache of 256 MB takes instead,
+                         while texts of all sizes come and expire
+"""
 
 import argparse
 import json
@@ -16,6 +29,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from db_contenders import TICKS, Nodes, note, processor_time, run, say, until
+from harness import BIN, record, require
 
 APP = "bench"
 
@@ -45,8 +59,7 @@ class Rung:
 
     def __init__(self, binaries: str, flags: tuple[str, ...] = ()) -> None:
         self.folder = tempfile.mkdtemp(prefix="rung-bench-cache-")
-        self.cluster = Nodes(binaries, self.folder, 20 + self.nodes + 5 * (self.role == "redis"), self.nodes,
-                             flags=flags)
+        self.cluster = Nodes(binaries, self.nodes, flags=flags)
         app = os.path.join(self.folder, "app")
         os.mkdir(app)
         with open(os.path.join(app, "rung.toml"), "w", encoding="utf-8") as file:
@@ -154,7 +167,7 @@ class Redis(Server):
 class SyncedRedis(Redis):
     """redis-server that syncs every write before it replies."""
 
-    name = "Redis, synced"
+    name = "Redis"
 
     def command(self, port: int) -> list[str]:
         self.folder = tempfile.mkdtemp(prefix="rung-bench-redis-")
@@ -218,9 +231,9 @@ def measure_threads(options: argparse.Namespace) -> None:
     """Each thread's share of its node's CPU time, under GETs of keys on another node."""
     far = Far(options.rung, ("--data-threads", str(options.data_threads)))
     try:
-        before = {name: thread_times(node.pid) for name, node in far.cluster.nodes.items()}
+        before = {name: thread_times(node.process.pid) for name, node in far.cluster.nodes.items()}
         say(f"{measure(options, far, 'get', 1)['rate']:.0f} GETs per second")
-        used = {name: thread_times(node.pid) - before[name] for name, node in far.cluster.nodes.items()}
+        used = {name: thread_times(node.process.pid) - before[name] for name, node in far.cluster.nodes.items()}
         for name, times in used.items():
             shares = {thread: ticks / times.total() for thread, ticks in times.items()}
             data = [share for thread, share in shares.items() if thread.startswith(("rung-cache-", "rung-mesh-"))]
@@ -259,7 +272,7 @@ def measure_memory(options: argparse.Namespace) -> None:
     """How much memory a cache takes while texts of all sizes come and expire."""
     rung = Rung(options.rung)
     try:
-        pid = rung.cluster.nodes["n1"].pid
+        pid = rung.cluster.nodes["n1"].process.pid
         before = resident(pid)
         url = urlsplit(rung.url)
         with socket.create_connection((url.hostname, url.port)) as client:
@@ -321,7 +334,6 @@ def measure_failover(options: argparse.Namespace) -> None:
             url = until("a URL", lambda other="n2" if victim == "n1" else "n1": rung.ask(other, "url", APP))
             began = time.monotonic()
             rung.cluster.nodes[victim].kill()
-            rung.cluster.nodes[victim].wait()
             while request(url, "SET 0 new") != b"+OK\r\n":
                 if time.monotonic() > began + 120:
                     raise SystemExit("bench-cache: no write succeeded after the kill")
@@ -329,7 +341,7 @@ def measure_failover(options: argparse.Namespace) -> None:
             if request(url, "DBSIZE") != b":%d\r\n" % keys:
                 raise SystemExit("bench-cache: keys are missing after the failover")
             say(f"kill {turn + 1} with {options.failover_mib} MiB: the next write after {took:.3f} s")
-            rung.cluster.start(victim, int(victim[1:]) - 1)
+            rung.cluster.nodes[victim].start()
             until("the node has opened its replica", lambda: rung.has_replica(victim))
     finally:
         rung.end()
@@ -337,8 +349,8 @@ def measure_failover(options: argparse.Namespace) -> None:
 
 def main() -> None:
     """Compares them, each load by turns."""
-    parser = argparse.ArgumentParser(prog="bench-cache.sh")
-    parser.add_argument("--rung", required=True, help=argparse.SUPPRESS)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--bin", dest="rung", default=str(BIN))
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--bytes", type=int, default=64)
@@ -350,6 +362,7 @@ def main() -> None:
     parser.add_argument("--memory-for", type=float, default=0)
     parser.add_argument("--data-threads", type=int, default=0)
     options = parser.parse_args()
+    require("redis-server", "memcached")
     options.rung = os.path.abspath(options.rung)
     say(run(["uname", "-srm"]).strip() + f", {os.cpu_count()} processors")
     if options.data_threads:
@@ -375,6 +388,11 @@ def main() -> None:
                     kind: {name: statistics.median(one[name] for one in rounds) for name in rounds[0]}
                     for kind, rounds in found.items()
                 }
+                load = f"{'Durable ' * options.durable}`{what.upper()}`, pipeline of {pipeline}"
+                rows = {"Rung" if kind == "rung" else kinds[kind].name: row for kind, row in middle.items()}
+                record(f"{load}: per second", {name: row["rate"] for name, row in rows.items()})
+                if what == "set":
+                    record(f"{load}: CPU µs each", {name: row["cpu_us"] for name, row in rows.items()}, is_cost=True)
                 for kind, row in middle.items():
                     ratio = middle["rung"]["rate"] / row["rate"] if "rung" in middle else 0.0
                     say(f"{kinds[kind].name:17} {row['rate']:10.0f} {row['cpu_us']:11.2f} "

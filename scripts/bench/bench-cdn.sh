@@ -4,7 +4,7 @@
 # rounds of requests per second, requests per second of CPU time of the cache, and
 # latencies. Then it measures the first byte of a 1 GiB file that is not cached yet.
 #
-#   scripts/bench/bench-cdn.sh [seconds per run, default 5] [rounds, default 3] [cases]
+#   scripts/bench.sh cdn [seconds per run, default 5] [rounds, default 3] [cases]
 #
 # The cases are a comma-separated list; the default is all. `small`, `large`, `gzip` and `miss`
 # run a whole node, from RUNG_BIN if set. `disk`, `range` and `cold` run the `standalone` example
@@ -38,10 +38,6 @@ if [ ${#missing[@]} -gt 0 ]; then
     echo "installing ${missing[*]}" >&2
     apt-get update -qq >&2
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
-fi
-if [ -z "${RUNG_BIN:-}" ]; then
-    cargo build --quiet --profile dist -p rung-node -p rung-control --bin rungd --bin ctl
-    RUNG_BIN=${CARGO_TARGET_DIR:-target}/dist
 fi
 # Apps are started through rungd as another user, who must be able to read it.
 cp "$RUNG_BIN/rungd" "$RUNG_BIN/ctl" "$dir"

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares one PostgreSQL shard with the busiest of four, at the same rate of pgbench.
 
-    scripts/bench/bench-citus.py [--bin target/release] [--scale 10] [--rate 200] [--seconds 15]
+    scripts/bench.sh citus [--bin target/release] [--scale 10] [--rate 200] [--seconds 15]
 
 It fails if that shard stores or writes more than 40% of the rows. It needs Citus and pgbench.
 """
@@ -12,7 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, wait_for
 
 MAX_SHARE = 0.4
 KEYS = {"accounts": "aid", "tellers": "tid", "branches": "bid", "history": "aid"}
@@ -56,7 +56,7 @@ def measure(rung: Cluster, load: list[str]) -> list[list[float]]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--scale", type=int, default=10)
     parser.add_argument("--rate", type=int, default=200)
     parser.add_argument("--seconds", type=int, default=15)

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
 """Offers more requests than a site can serve, through two load balancers with default settings.
 
-    scripts/bench/bench-crowd.py crowd [--plot FILE]             3 and 10 times the capacity
-    scripts/bench/bench-crowd.py visits                          whole visits of five requests
-    scripts/bench/bench-crowd.py autoscale                       a tenfold crowd, with workers
-    scripts/bench/bench-crowd.py normal                          70% load, and 2,000 long polls
+    scripts/bench.sh crowd crowd [--plot FILE]             3 and 10 times the capacity
+    scripts/bench.sh crowd visits                          whole visits of five requests
+    scripts/bench.sh crowd autoscale                       a tenfold crowd, with workers
+    scripts/bench.sh crowd normal                          70% load, and 2,000 long polls
 
 `crowd` runs nginx and HAProxy at the same time, each with instances of its own. It needs root and
 Debian's gunicorn, puma, nodejs, php-fpm, python3-fastapi, python3-uvicorn, python3-pika, nginx and
-haproxy. It exits with 1 if Rung misses a target.
+haproxy. With --check, it exits with 1 if Rung misses a target.
 """
 
 import argparse
@@ -21,7 +21,7 @@ import sys
 from pathlib import Path
 
 from crowd_servers import PROXY_PORTS, SERVERS, peer
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, record, wait_for
 from open_loop import (
     REQUESTS_PER_VISIT,
     Site,
@@ -117,6 +117,7 @@ def crowd(rung: Cluster, name: str, factor: int, peers: list[str], plots: Plots)
             sites[proxy] = ready(Site("app.test", hosts, port))
         results = asyncio.run(offer_all([(site, requests) for site in sites.values()]))
     restarts, is_met = remove(rung, app), True
+    shares, medians = {}, {}
     for proxy, visits in zip(sites, results, strict=True):
         share = goodput(visits, BEFORE + SETTLED, end) / server.capacity
         served = [it for it in visits if it.status == 200]
@@ -129,9 +130,14 @@ def crowd(rung: Cluster, name: str, factor: int, peers: list[str], plots: Plots)
             + (f"; {restarts} restarts" if proxy == "Rung" else ""),
             flush=True,
         )
+        shares[proxy] = 100 * share
+        if during:
+            medians[proxy] = during[len(during) // 2]
         line = [goodput(visits, at, at + 5) / server.capacity for at in range(0, end + AFTER, 5)]
         plots.setdefault(f"{name}, {factor} times", {})[proxy] = line
         is_met &= proxy != "Rung" or (share >= server.target and after <= 2 * before and restarts == 0)
+    record(f"{name}: pages served, % of capacity", shares)
+    record(f"{name}: median latency, s", medians, is_cost=True)
     return is_met
 
 
@@ -217,11 +223,12 @@ def normal(rung: Cluster, names: list[str]) -> bool:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("scenario", choices=["crowd", "visits", "autoscale", "normal"])
-    parser.add_argument("--binaries", type=Path, default=Path("target/release"))
+    parser.add_argument("--binaries", type=Path, default=BIN)
     parser.add_argument("--servers", nargs="+", choices=SERVERS, default=list(SERVERS))
     parser.add_argument("--factors", nargs="+", type=int, default=[3, 10])
     parser.add_argument("--peers", nargs="*", choices=PROXY_PORTS, default=list(PROXY_PORTS))
     parser.add_argument("--plot", type=Path)
+    parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
     max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
@@ -238,7 +245,7 @@ def main() -> None:
             results = [normal(rung, options.servers) if is_normal else autoscale(rung)]
     if options.plot:
         options.plot.write_text(plot(plots))
-    sys.exit(0 if all(results) else 1)
+    sys.exit(options.check and not all(results))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,11 @@
-"""Gives a large database a new replica under load; see bench-db-replica.sh."""
+#!/usr/bin/env python3
+"""Gives a large database a new replica while clients use it, and prints how long that
+takes, what the clients notice, and how much log is kept.
+
+  scripts/bench.sh db-replica [--gib 5] [--rate 200] [--seconds 20]
+
+Takes about three times the database's size of disk under TMPDIR.
+"""
 
 import argparse
 import glob
@@ -10,6 +17,7 @@ import tempfile
 import time
 
 from db_contenders import Rung, note, run, say, until
+from harness import BIN, require
 
 ROW = 1024
 ROWS_OF_A_COPY = 100_000
@@ -142,13 +150,14 @@ def measure(options, server, folder):
 
 
 def main():
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--rung", required=True)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--bin", dest="rung", default=str(BIN))
     parser.add_argument("--gib", type=float, default=5)
     parser.add_argument("--rows", type=int, help="instead of --gib")
     parser.add_argument("--rate", type=int, default=200, help="transactions a second")
     parser.add_argument("--seconds", type=int, default=20, help="before and after")
     options = parser.parse_args()
+    require("postgresql-15")
     options.rung = os.path.abspath(options.rung)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     say(f"{os.cpu_count()} processors, {options.rate} transactions/s of a read and an update by key, 8 clients")

@@ -1,4 +1,18 @@
-"""Measures two databases by turns with pgbench; see bench-db.sh."""
+#!/usr/bin/env python3
+"""Measures the database beside PostgreSQL 15, by turns on the same machine, with
+PostgreSQL's own pgbench: one node against one server, three nodes against a server
+with two standbys and a quorum of one, and both with 50 ms between machines. Prints
+transactions per second, CPU time of all server processes per transaction, ratios,
+and what loses.
+
+  scripts/bench.sh db [--seconds 5] [--rounds 3] [--scale 10] [--clients 1,8,32]
+                      [--parts one,three,far] [--left postgres] [--right rung|rung-postgres]
+                      [--modes select-only,simple-update,TPC-B-like]
+                      [--isolation 'read committed'] [--pgbouncer]
+
+With --right rung-postgres, --pgbouncer also measures PgBouncer in front of the plain servers
+and in front of Rung's.
+"""
 
 import argparse
 import contextlib
@@ -24,6 +38,7 @@ from db_contenders import (
     say,
     until,
 )
+from harness import BIN, record, require
 
 HALF_OF_50_MS = 25
 INTERACTIVE_CLIENTS = 32
@@ -166,6 +181,11 @@ def compare(options, title, nodes):
                     label = f"{mode}, {protocol}, {clients} client{'s' if clients > 1 else ''}"
                     direct, ours, *pooled = by_turns(options, [left, right, *poolers], arguments, clients)
                     tables[0].row(label, direct, ours)
+                    if "rate" in direct and "rate" in ours:
+                        load = f"{'PostgreSQL' if options.right == 'rung-postgres' else 'Embedded'} engine, {mode}, {protocol}"
+                        record(f"{load}: per second", {"Rung": ours["rate"], left.name: direct["rate"]})
+                        if protocol == "prepared":
+                            record(f"{load}: CPU µs each", {"Rung": ours["cpu"], left.name: direct["cpu"]}, is_cost=True)
                     rows.append((label, pooled, ours))
         for place, pooler in enumerate(poolers):
             tables.append(Table(f"against {pooler.name}", "PgBouncer", right.name))
@@ -209,9 +229,9 @@ def compare_far(options):
 
 
 def main():
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--postgres", required=True)
-    parser.add_argument("--rung", required=True)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--postgres", default="/usr/lib/postgresql/15/bin")
+    parser.add_argument("--bin", dest="rung", default=str(BIN))
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--scale", type=int, default=10)
@@ -225,6 +245,7 @@ def main():
     parser.add_argument("--right", choices=CONTENDERS, default="rung")
     parser.add_argument("--pgbouncer", action="store_true")
     options = parser.parse_args()
+    require("postgresql-15", *["pgbouncer"] * options.pgbouncer)
     if options.pgbouncer and ("rung" in (options.left, options.right) or options.isolation != "read committed"):
         parser.error("--pgbouncer requires --right rung-postgres and the default isolation level")
     options.rung = os.path.abspath(options.rung)
@@ -246,6 +267,7 @@ def main():
     say("\nWhat loses:" if loses else "\nNothing loses.")
     for line in loses:
         say(f"  {line}")
+    sys.exit(any(line.endswith(" failed") for line in loses))
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
 # generator and server share cores. Each server has one UDP thread. Prints for
 # every workload whether Rung wins or loses against the best of the others.
 #
-#     scripts/bench/bench-dns.sh [seconds a run, default 5] [rounds, default 1]
+#     scripts/bench.sh dns [seconds a run, default 5] [rounds, default 1]
 #
 # Needs dnsperf; Knot and NSD where they are installed (on Debian: apt-get
 # install dnsperf knot nsd). Of several rounds the best one counts.

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
 
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, record, wait_for
 
 # Longer than it takes a Raft group to fall asleep.
 IDLE_SECONDS = 7
@@ -84,7 +84,7 @@ def fail_over(options: argparse.Namespace, fault: signal.Signals, *, is_idle: bo
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("build", type=Path, help="a directory with rungd and ctl")
+    parser.add_argument("build", type=Path, nargs="?", default=BIN, help="a directory with rungd and ctl")
     parser.add_argument("--databases", type=int, default=1, help="default: 1")
     parser.add_argument("--engine", choices=["embedded", "postgres"], default="embedded")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
@@ -93,6 +93,7 @@ def main() -> None:
         for load in ("busy", "idle"):
             times = [1000 * fail_over(options, fault, is_idle=load == "idle") for _ in range(options.rounds)]
             print(f"{fault.name} {load}: median {median(times):.0f} ms, max {max(times):.0f} ms", flush=True)
+            record(f"{fault.name}, {load} database: ms", {"Rung": median(times)})
 
 
 if __name__ == "__main__":

@@ -1,4 +1,13 @@
-"""A bucket of Rung and SeaweedFS under the same load. See bench-files.sh."""
+#!/usr/bin/env python3
+"""Measures a bucket beside SeaweedFS, in turns on one machine, each as one server: PUT and GET of
+4 KiB, 1 MiB and 1 GiB. Prints the medians of the rounds, the server's CPU time per request and
+its extra memory, and then the time of Rung's listings. Rung syncs every upload. SeaweedFS is
+configured to, but version 4.18 ignores that for S3 uploads, which favors it.
+
+  scripts/bench.sh files [--seconds 5] [--rounds 3] [--sizes 4KiB,1MiB,1GiB] [--keys 1000000]
+
+It needs SeaweedFS's `weed` on PATH, for example from conda-forge, and 20 GB in $TMPDIR.
+"""
 
 # db_contenders has no annotations.
 # mypy: allow-untyped-calls
@@ -7,6 +16,7 @@ import argparse
 import contextlib
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import tempfile
@@ -15,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from db_contenders import TICKS, Nodes, note, processor_time, run, say, until
+from harness import BIN
 
 BUCKET = "bench"
 WEED_IP = "127.0.9.2"
@@ -35,14 +46,14 @@ class Server:
 
 
 def start_rung(binaries: str, folder: Path, stack: contextlib.ExitStack) -> Server:
-    cluster = Nodes(binaries, str(folder), 24, 1)
+    cluster = Nodes(binaries, 1)
     stack.callback(cluster.end)
     (folder / "app").mkdir()
     manifest = f'name = "{BUCKET}"\ndomain = "bench.test"\n[web]\ncommand = "true"\ninstances = 0\n[files]\n'
     (folder / "app/rung.toml").write_text(manifest, encoding="utf-8")
     cluster.ctl("deploy", str(folder / "app"))
     variables = dict(line.split("=", 1) for line in cluster.ctl("files", "env", BUCKET).splitlines())
-    return Server("Rung", cluster.nodes["n1"].pid, variables)
+    return Server("Rung", cluster.nodes["n1"].process.pid, variables)
 
 
 def start_weed(folder: Path, stack: contextlib.ExitStack) -> Server:
@@ -119,14 +130,16 @@ def listings(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="bench-files.sh")
-    parser.add_argument("--rung", type=os.path.abspath, required=True, help=argparse.SUPPRESS)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--bin", dest="rung", default=str(BIN))
     parser.add_argument("--seconds", type=float, default=5)
     parser.add_argument("--rounds", type=int, default=3, help="0 skips the comparison")
     parser.add_argument("--sizes", default=",".join(SIZES))
     parser.add_argument("--keys", type=int, default=1_000_000, help="for the listing; 0 skips it")
     options = parser.parse_args()
     if options.rounds:
+        if not shutil.which("weed"):
+            parser.error("weed is not on PATH; install the conda-forge package seaweedfs")
         with contextlib.ExitStack() as stack:
             folders = [Path(stack.enter_context(tempfile.TemporaryDirectory())) for _ in range(2)]
             compare(options, [start_rung(options.rung, folders[0], stack), start_weed(folders[1], stack)])

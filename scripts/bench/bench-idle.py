@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import mean
 
-from harness import Cluster, Node, cluster, wait_for
+from harness import BIN, Cluster, Node, cluster, record, wait_for
 
 CONCURRENT_DEPLOYS = 2
 MANIFEST = """name = "{name}"
@@ -69,7 +69,7 @@ def measure(nodes: list[Node], seconds: float) -> dict[str, dict[Node, float]]:
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("builds", type=Path, nargs="+", metavar="BUILD")
+    parser.add_argument("builds", type=Path, nargs="*", default=[BIN], metavar="BUILD")
     parser.add_argument("--nodes", type=int, default=1, choices=range(1, 10), help="in each cluster (default: 1)")
     parser.add_argument("--app", metavar="DIR", help="an app to deploy")
     parser.add_argument("--apps", type=int, metavar="N", help="deploy N apps with a database, queue, bucket and Redis")
@@ -94,6 +94,7 @@ def main() -> None:
         for name, values in measure(nodes, options.seconds).items():
             columns = [[values[node] for node in rung.nodes] for rung in clusters]
             rows = [("max", [max(column) for column in columns]), ("mean", [mean(column) for column in columns])]
+            record(name[0].upper() + name[1:], {"Rung": max(columns[0])})
             for label, row in rows[: options.nodes]:
                 print(f"{name:20}{label:6}" + "".join(f"{value:12.2f}" for value in row), flush=True)
         if options.profiler:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures one app's requests while another holds paused downloads and idle WebSockets.
 
-    scripts/bench/bench-isolation.py [--bin target/release] [--downloads 2000] [--websockets 7000]
+    scripts/bench.sh isolation [--bin target/release] [--downloads 2000] [--websockets 7000]
 
 Clients connect to n1, and all instances and stores are on n2. The script fails if a request does,
 or if a node grows by more than 1 GiB. It needs PostgreSQL, and the Python packages psycopg, pika
@@ -10,7 +10,6 @@ and redis, which scripts/test.sh installs in target/test-clients/python.
 
 import argparse
 import http.client
-import os
 import resource
 import shutil
 import socket
@@ -22,7 +21,7 @@ from pathlib import Path
 import pika  # type: ignore[import-untyped]
 import psycopg
 import redis
-from harness import Cluster, Node, cluster, wait_for
+from harness import BIN, Cluster, Node, cluster, wait_for
 
 MAX_GROWTH_MIB = 1024
 TIMEOUT_SECONDS = 60
@@ -141,7 +140,7 @@ def measure(rung: Cluster, options: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=os.environ.get("RUNG_BIN", "target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--downloads", type=int, default=2000)
     parser.add_argument("--websockets", type=int, default=7000)
     parser.add_argument("--requests", type=int, default=2000)

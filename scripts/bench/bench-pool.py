@@ -13,7 +13,7 @@ import sys
 import time
 from pathlib import Path
 
-from harness import Cluster, Node, cluster, wait_for
+from harness import BIN, Cluster, Node, cluster, record, wait_for
 
 MANIFEST = """name = "bench"
 domain = "bench.test"
@@ -138,6 +138,7 @@ def compare(options: argparse.Namespace, rung: Cluster) -> None:
                     rates["PgBouncer"]
                 )
                 print(f"{script}: {rates} per second, ratio {ratio:.2f}", flush=True)
+                record(f"{script}: per second", {name: statistics.median(it) for name, it in rates.items()})
         finally:
             pgbouncer.kill()
 
@@ -148,7 +149,7 @@ def url_of(node: Node) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--clients", type=int, default=5000)
     parser.add_argument("--sessions", type=int, default=50)
     parser.add_argument(

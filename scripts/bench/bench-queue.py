@@ -1,4 +1,12 @@
-"""Queues of Rung, RabbitMQ and NATS under the same work. See bench-queue.sh."""
+#!/usr/bin/env python3
+"""Measures the queues beside RabbitMQ with quorum queues and NATS with JetStream on disk, by
+turns on the same machine: confirmed publishing with one job in flight and with 500, and
+consuming with acknowledgements, on one node and on three. Prints jobs per second, CPU time
+of all server processes per job, ratios, and what loses.
+
+  scripts/bench.sh queue [--seconds 5] [--rounds 3] [--bytes 256] [--in-flight 1,500]
+                         [--nodes 1,3] [--only rung,rabbitmq,nats]
+"""
 
 import argparse
 import json
@@ -13,6 +21,7 @@ import urllib.request
 from typing import Any
 
 from db_contenders import TICKS, Nodes, children, note, processor_time, run, say, until
+from harness import BIN, record, require
 
 APP = "bench"
 COOKIE = "bench-of-one-machine"
@@ -47,7 +56,7 @@ class Rung:
     name = "Rung"
 
     def __init__(self, binaries: str, folder: str, nodes: int) -> None:
-        self.cluster = Nodes(binaries, folder, 7 + nodes, nodes)
+        self.cluster = Nodes(binaries, nodes)
         app = os.path.join(folder, "app")
         os.mkdir(app)
         with open(os.path.join(app, "rung.toml"), "w", encoding="utf-8") as file:
@@ -221,6 +230,10 @@ def compare(options: argparse.Namespace, nodes: int, in_flight: int) -> list[str
             kind: {name: statistics.median(one[what][name] for one in all_of) for name in all_of[0][what]}
             for kind, all_of in found.items()
         }
+        load = f"{what.title()}, {nodes} node{'s' * (nodes > 1)}, {in_flight} in flight"
+        if what == "publish" or in_flight > 1:
+            record(f"{load}: jobs per second", {KINDS[kind].name: row["rate"] for kind, row in middle.items()})
+            record(f"{load}: CPU µs each", {KINDS[kind].name: row["cpu_us"] for kind, row in middle.items()}, is_cost=True)
         for kind, row in middle.items():
             ratio = middle["rung"]["rate"] / row["rate"] if "rung" in middle else 0.0
             say(f"{KINDS[kind].name:10} {row['rate']:9.0f} {row['cpu_us']:11.1f} {row['median_ms']:10.2f} "
@@ -231,8 +244,8 @@ def compare(options: argparse.Namespace, nodes: int, in_flight: int) -> list[str
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="bench-queue.sh")
-    parser.add_argument("--rung", required=True, help=argparse.SUPPRESS)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--bin", dest="rung", default=str(BIN))
     parser.add_argument("--seconds", type=float, default=5)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--bytes", type=int, default=256)
@@ -240,6 +253,7 @@ def main() -> None:
     parser.add_argument("--nodes", default="1,3")
     parser.add_argument("--only", type=lambda text: text.split(","), default=list(KINDS))
     options = parser.parse_args()
+    require(*(f"{kind}-server" for kind in options.only if kind != "rung"))
     options.rung = os.path.abspath(options.rung)
     say(run(["uname", "-srm"]).strip() + f", {os.cpu_count()} processors")
     lost = []

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures pgbench's select-only workload at the default consistency level, on three nodes.
 
-    scripts/bench/bench-reads.py [--bin target/release OTHER_BUILD] [--clients 32]
+    scripts/bench.sh reads [--bin target/release OTHER_BUILD] [--clients 32]
 
 The clients connect to the primary's node, and then to a replica's. The builds take turns.
 """
@@ -14,7 +14,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
-from harness import cluster, wait_for
+from harness import BIN, cluster, wait_for
 
 
 def pgbench(url: str, *options: str) -> str:
@@ -24,7 +24,7 @@ def pgbench(url: str, *options: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, nargs="+", default=[Path("target/release")])
+    parser.add_argument("--bin", type=Path, nargs="+", default=[BIN])
     parser.add_argument("--clients", default="32")
     parser.add_argument("--seconds", default="3", help="of each measurement")
     parser.add_argument("--rounds", type=int, default=3)

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Measures pages in distant data centers, a move of the app's home, and its loss.
 
-    scripts/bench/bench-regions.py [--bin target/release] [--dcs east east east west west]
+    scripts/bench.sh regions [--bin target/release] [--dcs east east east west west]
 
 A page makes ten SQL reads, and a write adds one update. Times are medians at the load balancer
 of each data center. Needs root, postgresql and python3-psycopg.
@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, wait_for
 
 APPS = {
     "embedded": "[db]\n[queue]",
@@ -86,7 +86,7 @@ def under_load(rung: Cluster, balancers: dict[str, str], app: str, *command: str
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--dcs", nargs="+", default=["east", "west", "north"], help="of each node")
     parser.add_argument("--apart", type=int, default=80, metavar="MS", help="the round trip")
     options = parser.parse_args()

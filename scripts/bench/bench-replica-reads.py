@@ -16,7 +16,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from harness import Cluster, Node, cluster, wait_for
+from harness import BIN, Cluster, Node, cluster, wait_for
 from open_loop import Site, Visit, arrivals, offer
 
 LIBRARIES = Path(__file__).resolve().parents[2] / "target/test-clients/wagtail"
@@ -133,7 +133,7 @@ def measure(options: argparse.Namespace, rung: Cluster) -> tuple[float, float, f
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--rate", type=float, default=100, help="requests per second")
     parser.add_argument("--seconds", type=float, default=30)
     parser.add_argument("--rows", type=int, default=5000, help="per read; aim for about 1 ms")

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Measures the CPU time of a whole request, on three nodes and on the stack that Rung replaces.
 
-    scripts/bench/bench-request.py [--bin target/release OTHER_BUILD] [--rates 17 200 inf]
+    scripts/bench.sh request [--bin target/release OTHER_BUILD] [--rates 17 200 inf]
 
 The app has the request mix of docs/how-to/plan-capacity.md without uploads, which the other stack
 has no store for. Idle time and PostgreSQL's servers count, but the app's own CPU time and memory
@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from harness import cluster, wait_for
+from harness import BIN, cluster, record, wait_for
 from one_site import (
     ROWS_PER_MIB,
     SETTLE_SECONDS,
@@ -120,9 +120,17 @@ def report(it: Contender, samples: list[Sample]) -> None:
     print("   ", ", ".join(f"{of} {ms:.2f}" for ms, of in sorted(parts)[::-1] if abs(ms) >= 0.01))
 
 
+def record_engines(measurement: str, contenders: list[Contender], costs: list[float]) -> None:
+    peer = {"separate servers": costs[-1]} if contenders[-1].with_children else {}
+    for it, cost in zip(contenders, costs):
+        if not it.with_children:
+            engine = "Embedded" if it.name.endswith("embedded") else "PostgreSQL"
+            record(f"{engine} engine, {measurement}", {"Rung": cost, **peer}, is_cost=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, nargs="+", default=[Path("target/release")])
+    parser.add_argument("--bin", type=Path, nargs="+", default=[BIN])
     parser.add_argument("--engines", nargs="+", choices=ENGINES, default=ENGINES)
     parser.add_argument("--rates", type=float, nargs="+", default=[17, float("inf")])
     parser.add_argument("--seconds", type=int, default=15, help="of each measurement")
@@ -146,9 +154,10 @@ def main() -> None:
         time.sleep(SETTLE_SECONDS)
         before = [it.cpu() for it in contenders]
         time.sleep(options.seconds)
-        for it, was in zip(contenders, before):
-            percent = (it.cpu().total() - was.total()) / options.seconds / 1e7
+        idle = [(it.cpu().total() - was.total()) / options.seconds / 1e7 for it, was in zip(contenders, before)]
+        for it, percent in zip(contenders, idle):
             print(f"{it.name} idle: {percent:.1f}% of a core")
+        record_engines("idle: % of a core", contenders, idle)
         for rate in options.rates:
             print(f"offered rate: {rate:.0f}", flush=True)
             rounds = [
@@ -157,6 +166,10 @@ def main() -> None:
             ]
             for it, samples in zip(contenders, zip(*rounds)):
                 report(it, list(samples))
+            costs = [statistics.median(sample.cost for sample in samples) for samples in zip(*rounds)]
+            load = "saturated" if rate == float("inf") else f"{rate:.0f} a second"
+            record_engines(f"{load}: CPU ms each", contenders, costs)
+        record_engines("memory: MiB", contenders, [it.memory_mib() for it in contenders])
 
 
 if __name__ == "__main__":

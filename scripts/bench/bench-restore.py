@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the restore of a large database with adding a replica of it.
 
-    scripts/bench/bench-restore.py [--bin target/release] [--mib 6144] [--engine embedded|postgres]
+    scripts/bench.sh restore [--bin target/release] [--mib 6144] [--engine embedded|postgres]
 
 It fails if the restored rows differ or `rungd` needs 256 MiB of extra memory. It needs psql, and
 four times the database's size in TMPDIR.
@@ -13,7 +13,7 @@ import sys
 import time
 from pathlib import Path
 
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, wait_for
 
 MAX_EXTRA_MIB = 256
 ROWS_PER_MIB = 16
@@ -80,7 +80,7 @@ def measure(rung: Cluster, engine: str, mib: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--mib", type=int, default=6144)
     parser.add_argument("--engine", choices=["embedded", "postgres"])
     options = parser.parse_args()

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Times the first and second deploy of two apps that download both Python and Node.js.
 
-    scripts/bench/bench-runtimes.py [--binaries DIR] [--nodes N]
+    scripts/bench.sh runtimes [--binaries DIR] [--nodes N]
 
 It needs conda-forge and PyPI, and a machine that has none of the versions below.
 """
@@ -10,7 +10,7 @@ import argparse
 import time
 from pathlib import Path
 
-from harness import Cluster, cluster
+from harness import BIN, Cluster, cluster
 
 VERSIONS = {"shop": ("3.12", "22"), "blog": ("3.13", "24")}
 MANIFEST = """name = "{0}"
@@ -48,7 +48,7 @@ def measure(rung: Cluster, app: str, python: str, node: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binaries", type=Path, default=Path("target/release"))
+    parser.add_argument("--binaries", type=Path, default=BIN)
     parser.add_argument("--nodes", type=int, default=1)
     options = parser.parse_args()
     with cluster(options.binaries, options.nodes) as rung:

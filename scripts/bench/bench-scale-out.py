@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Grows one site with `ctl grow` under a fixed load, and measures its busiest node at each size.
 
-    scripts/bench/bench-scale-out.py [--bin target/release] [--plot docs/scale-out.svg]
+    scripts/bench.sh scale-out [--bin target/release] [--plot FILE]
 
 The site has the request mix of docs/how-to/plan-capacity.md and a sharded database. The script
 fails if a request does. It needs Debian's python3-psycopg and python3-pika, two otherwise idle
@@ -9,14 +9,13 @@ cores, and TMPDIR on a real disk.
 """
 
 import argparse
-import os
 import random
 import subprocess
 import sys
 import time
 from pathlib import Path
 
-from harness import Cluster, Node, cluster, wait_for
+from harness import BIN, Cluster, Node, cluster, wait_for
 from one_site import (
     ROWS_PER_MIB,
     SETTLE_SECONDS,
@@ -81,7 +80,7 @@ def plot(title: str, panels: dict[str, list[list[float]]]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=os.environ.get("RUNG_BIN", "target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 9])
     parser.add_argument("--shards", type=int, default=3, help="at the start")
     parser.add_argument("--mib", type=int, default=384, help="of the database")

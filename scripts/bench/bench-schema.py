@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import psycopg
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, wait_for
 
 MODES = ['pool = "transaction"', 'reads = "replicas"']
 MANIFEST = 'cron.idle = { schedule = "@yearly", command = "true" }\n[db]\nengine = "postgres"\n'
@@ -47,7 +47,7 @@ def cost(url: str, count: int) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--transactions", type=int, default=1500, help="per client and round")
     options = parser.parse_args()
     with cluster(options.bin, nodes=3) as rung:

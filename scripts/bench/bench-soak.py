@@ -14,7 +14,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from harness import Cluster, cluster, wait_for
+from harness import BIN, Cluster, cluster, wait_for
 from one_site import ROWS_PER_MIB, Load, balancers, create_site
 
 RESOURCES = ["MiB of private memory", "descriptors", "threads"]
@@ -45,7 +45,7 @@ def fail_over(rung: Cluster) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"))
+    parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--minutes", type=int, default=30)
     parser.add_argument("--rate", type=float, default=5, help="pages per second")
     options = parser.parse_args()

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Measures what visitors notice of `ctl shard split`, and the space that it leaves.
 
-    scripts/bench/bench-split.py [--bin OTHER_BUILD target/release] [--mib 384]
+    scripts/bench.sh split [--bin OTHER_BUILD target/release] [--mib 384]
 
 The site of bench-request.py runs on three nodes, at a third of the first build's saturation rate.
 Needs root, python3-psycopg and python3-pika, and TMPDIR on a real disk.
@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 import psycopg
-from harness import cluster, wait_for
+from harness import BIN, cluster, wait_for
 from one_site import ROWS_PER_MIB, Load, balancers, create_site
 
 SATURATION_SECONDS = 6
@@ -61,7 +61,7 @@ def measure(binaries: Path, mib: int, seconds: int, rate: float | None) -> float
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin", type=Path, nargs="+", default=[Path("target/release")])
+    parser.add_argument("--bin", type=Path, nargs="+", default=[BIN])
     parser.add_argument("--mib", type=int, default=384, help="of the database")
     parser.add_argument("--seconds", type=int, default=15, help="before and after the split")
     options = parser.parse_args()

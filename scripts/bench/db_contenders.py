@@ -11,6 +11,9 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
+
+from harness import cluster, wait_for
 
 NOBODY = 65534
 TICKS = os.sysconf("SC_CLK_TCK")
@@ -227,54 +230,24 @@ class Nodes:
 
     name = "Rung"
 
-    def __init__(self, binaries, folder, port, nodes, machines=None, flags=()):
-        self.bin, self.machines, self.flags = binaries, machines, flags
-        self.folder = os.path.join(folder, f"rung-{port}")
-        os.mkdir(self.folder)
-        self.nodes = {}
-        # Developers and tests use other networks.
-        self.network = f"127.0.{50 + port % 40}"
-        self.start("n1", 0)
-        until("n1 answers", lambda: self.status())
-        if nodes > 1:
-            token = os.path.join(self.folder, "token")
-            with open(token, "w", encoding="utf-8") as file:
-                file.write(self.ctl("token", "create", "--uses", str(nodes - 1)))
-            for index in range(1, nodes):
-                self.start(f"n{index + 1}", index, "--join", f"{self.address(0)}:7400", "--token-file", token)
-            until("all nodes are alive", lambda: self.alive() == nodes)
-
-    def address(self, index):
-        return self.machines.address(index) if self.machines else f"{self.network}.{11 + index}"
-
-    def start(self, name, index, *arguments):
-        command = self.machines.enter(index) if self.machines else []
-        command += [os.path.join(self.bin, "rungd"), "--data", os.path.join(self.folder, name),
-                    "--name", name, "--bind", self.address(index), *self.flags, *arguments]
-        with open(os.path.join(self.folder, f"{name}.log"), "wb") as log:
-            self.nodes[name] = subprocess.Popen(command, stdout=log, stderr=log)
+    def __init__(self, binaries, nodes, machines=None, flags=()):
+        self.bin, self.machines, self.cleanup = binaries, machines, contextlib.ExitStack()
+        self.rung = self.cleanup.enter_context(cluster(Path(binaries), nodes=0))
+        self.folder = str(self.rung.folder)
+        for index in range(nodes):
+            place = {"address": machines.address(index), "prefix": machines.enter(index)} if machines else {}
+            self.rung.add_node(*flags, **place)
+        self.nodes = {node.name: node for node in self.rung.nodes}
+        wait_for("the roles to be placed", self.rung.is_settled)
 
     def ctl(self, *arguments, node="n1"):
-        return run([os.path.join(self.bin, "ctl"), "--data", os.path.join(self.folder, node), *arguments])
-
-    def status(self):
-        asked = subprocess.run(
-            [os.path.join(self.bin, "ctl"), "--data", os.path.join(self.folder, "n1"), "status", "-o", "json"],
-            capture_output=True, text=True, check=False)
-        return json.loads(asked.stdout) if asked.returncode == 0 else None
-
-    def alive(self):
-        status = self.status()
-        return sum(node["state"] == "alive" for node in status["nodes"]) if status else 0
+        return self.nodes[node].ctl(*arguments)
 
     def processor_time(self):
-        return sum(processor_time(node.pid)[0] for node in self.nodes.values())
+        return sum(node.cpu_seconds() for node in self.rung.nodes) * TICKS
 
     def end(self):
-        for node in self.nodes.values():
-            node.kill()
-        for node in self.nodes.values():
-            node.wait()
+        self.cleanup.close()
 
 
 class Rung(Nodes):
@@ -283,7 +256,7 @@ class Rung(Nodes):
     engine: tuple[str, ...] = ()
 
     def __init__(self, options, folder, port, nodes, machines, replicas=None):
-        super().__init__(options.rung, folder, port, nodes, machines)
+        super().__init__(options.rung, nodes, machines)
         self.ctl("db", "create", "bench", *self.engine)
         replicas = nodes - 1 if replicas is None else replicas
         until("the database serves", lambda: self.serving(0))
@@ -291,7 +264,7 @@ class Rung(Nodes):
         until("the copies serve", lambda: self.serving(replicas))
 
     def shard(self):
-        status = self.status()
+        status = self.rung.status()
         shards = [shard for shard in status["db"] if shard["database"] == "bench"] if status else []
         return shards[0] if shards else None
 
@@ -324,8 +297,8 @@ class RungPostgres(Rung):
         """With servers and their processes, also those that have ended."""
         ticks = 0
         for node in self.nodes.values():
-            ticks += processor_time(node.pid)[0]
-            for server in children(node.pid):
+            ticks += processor_time(node.process.pid)[0]
+            for server in children(node.process.pid):
                 ticks += sum(processor_time(server)) + sum(processor_time(it)[0] for it in children(server))
         return ticks
 

@@ -9,6 +9,7 @@ Each cluster has its own loopback network and temporary directory. Its nodes exi
 
 import contextlib
 import json
+import os
 import shutil
 import socket
 import subprocess
@@ -19,6 +20,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+ROOT = Path(__file__).resolve().parents[2]
+BIN = Path(os.environ.get("RUNG_BIN") or ROOT / "target/release").resolve()
 # The same networks and lease port as in tests/src/network.rs, so scripts can run beside tests.
 NETWORKS = range(100, 250)
 LEASE_PORT = 7399
@@ -43,15 +46,31 @@ def wait_for(what: str, condition: Callable[[], object], seconds: float = 120) -
     sys.exit(f"timed out after {seconds} s waiting for {what}{last_error}")
 
 
+def require(*packages: str) -> None:
+    """Exits unless these Debian packages are installed."""
+    query = ["dpkg-query", "-Wf", "${Package} ${db:Status-Status}\n", *packages]
+    if shutil.which(query[0]):
+        lines = subprocess.run(query, check=False, capture_output=True, text=True).stdout.splitlines()
+        if missing := [it for it in packages if f"{it} installed" not in lines]:
+            sys.exit(f"packages are missing; run: apt-get install {' '.join(missing)}")
+
+
+def record(measurement: str, values: dict[str, float], *, is_cost: bool = False) -> None:
+    """Passes a row to `headline.py`, if that runs the script. Of a cost, less is better."""
+    if path := os.environ.get("RUNG_RESULTS"):
+        with open(path, "a", encoding="utf-8") as file:
+            print(json.dumps([measurement, values, is_cost]), file=file)
+
+
 class Node:
-    def __init__(self, folder: Path, name: str, address: str, options: Sequence[str]) -> None:
-        self.folder, self.name, self.address = folder, name, address
+    def __init__(self, folder: Path, name: str, address: str, options: Sequence[str], prefix: Sequence[str] = ()) -> None:
+        self.folder, self.name, self.address, self.prefix = folder, name, address, prefix
         self.data, self.log = folder / name, folder / f"{name}.log"
         self.start("--name", name, "--bind", address, *options)
 
     def start(self, *options: str) -> None:
         """Starts the node on its data directory, and waits until it responds."""
-        command = ["setpriv", "--pdeathsig", "KILL", str(self.folder / "rungd")]
+        command = [*self.prefix, "setpriv", "--pdeathsig", "KILL", str(self.folder / "rungd")]
         command += ["--data", str(self.data), *options]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
@@ -102,14 +121,16 @@ class Cluster:
     def status(self) -> Any:
         return json.loads(self.ctl("status", "-o", "json"))
 
-    def add_node(self, *options: str) -> Node:
+    def add_node(self, *options: str, address: str = "", prefix: Sequence[str] = ()) -> Node:
+        """`prefix` is a command that runs the node, for example in a network namespace."""
         if self.nodes:
             token = self.folder / "token"
             token.touch(0o600)
             token.write_text(self.ctl("token", "create"))
             options += ("--join", f"{self.nodes[0].address}:7400", "--token-file", str(token))
         number = len(self.nodes) + 1
-        self.nodes.append(Node(self.folder, f"n{number}", f"{self.network}.{10 + number}", options))
+        address = address or f"{self.network}.{10 + number}"
+        self.nodes.append(Node(self.folder, f"n{number}", address, options, prefix))
         return self.nodes[-1]
 
     def is_settled(self) -> bool:

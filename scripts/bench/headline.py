@@ -1,0 +1,123 @@
+#!/usr/bin/env python3
+"""Runs the headline benchmarks, and replaces the marked parts of README.md and docs/benchmarks.md.
+
+Nothing is written unless all of them succeed.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from harness import BIN, ROOT, require
+
+PACKAGES = """gunicorn haproxy memcached nginx pgbouncer postgresql-15 python3-pika python3-psycopg
+    rabbitmq-server redis-server wrk"""
+PGBENCH = "db --parts three --clients 16 --modes select-only,simple-update --seconds 2"
+QUEUE = "queue --only rung,rabbitmq --seconds 3"
+# The arguments of scripts/bench.sh for each table.
+TABLES = {
+    "request": ["request --seconds 4 --mib 4"],
+    "lb": ["lb", "lb --remote --bodies 100B"],
+    "crowd": ["crowd crowd --factors 10 --servers gunicorn"],
+    "db": [PGBENCH, f"{PGBENCH} --right rung-postgres"],
+    "pool": ["pool --clients 1000 --transactions 6 --reset --parts tpcb-like select-only"],
+    "failover": ["failover"],
+    "cache": ["cache --seconds 1"],
+    "redis": ["cache --seconds 1 --durable --pipelines 1"],
+    "queue": [f"{QUEUE} --nodes 1 --in-flight 1", f"{QUEUE} --nodes 3 --in-flight 500"],
+    "idle": ["idle --nodes 3 --apps 50 --warmup 20 --seconds 30"],
+}
+# The rows that the README repeats, with their titles there.
+README = {
+    "SIGKILL, busy database: ms": "`kill -9` of an embedded primary to the next acknowledged write, ms",
+    "gunicorn: pages served, % of capacity": "Pages served under a tenfold crowd, % of capacity",
+    "100B responses: per CPU second": "Proxied 100-byte responses per CPU second",
+    "Publish, 3 nodes, 500 in flight: jobs per second": "Confirmed jobs per second, three nodes",
+    "PostgreSQL engine, simple-update, prepared: per second": "pgbench updates per second, three PostgreSQL servers",
+    "PostgreSQL engine, saturated: CPU ms each": "CPU ms for a whole request with SQL, Redis and a queue",
+}
+
+
+@dataclass
+class Row:
+    measurement: str
+    values: dict[str, float]
+    is_cost: bool
+
+    def cell(self, name: str) -> str:
+        """The value with three significant digits."""
+        return f"{float(f'{self.values[name]:.3g}'):,.10g}" if name in self.values else ""
+
+    def peers(self) -> list[str]:
+        return [name for name in self.values if not name.startswith("Rung")]
+
+    def mark(self) -> str:
+        sign = -1 if self.is_cost else 1
+        return " (**loss**)" * any(sign * self.values[it] > sign * self.values["Rung"] for it in self.peers())
+
+
+def markdown(header: list[str], rows: list[list[str]]) -> str:
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [header, ["---"] * len(header), *rows])
+
+
+def table(commands: list[str], rows: list[Row]) -> str:
+    names = list(dict.fromkeys(name for row in rows for name in row.values))
+    cells = [[row.measurement + row.mark(), *map(row.cell, names)] for row in rows]
+    return "".join(f"    scripts/bench.sh {it}\n" for it in commands) + "\n" + markdown(["measurement", *names], cells)
+
+
+def summary(rows: dict[str, Row]) -> str:
+    def cells(title: str, row: Row) -> list[str]:
+        return [title + row.mark(), row.cell("Rung"), "; ".join(f"{it}: {row.cell(it)}" for it in row.peers())]
+
+    return markdown(["measurement", "Rung", "peers"], [cells(title, rows[key]) for key, title in README.items()])
+
+
+def describe_run() -> str:
+    commit = subprocess.getoutput("git describe --always --dirty --exclude '*'")
+    version = subprocess.check_output([BIN / "rungd", "--version"], text=True).split()[1]
+    [cpu] = re.findall(r"Model name: +(.*)", subprocess.getoutput("LC_ALL=C lscpu"))[:1]
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    return (
+        f"Rung {version} at commit {commit}, `{BIN.name}` build, {time.strftime('%F')}.\n"
+        f"All servers and the load generator share {os.cpu_count()} cores ({cpu}) and {memory:.0f} GiB."
+    )
+
+
+def run(command: list[str], results: Path) -> None:
+    print(f"\n== {time.strftime('%T')} {' '.join(command)}", flush=True)
+    os.sync()
+    if subprocess.call(command, env=os.environ | {"RUNG_RESULTS": str(results)}):
+        sys.exit(f"{' '.join(command)} failed; no page was changed")
+
+
+def main() -> None:
+    require(*PACKAGES.split())
+    os.chdir(ROOT)
+    began, parts, all_rows = time.monotonic(), {"run": describe_run()}, {}
+    with tempfile.TemporaryDirectory() as folder:
+        plot = Path(folder, "journey.svg")
+        run(["scripts/journey.sh", "--page", os.devnull, "--picture", str(plot)], Path(os.devnull))
+        for name, commands in TABLES.items():
+            for command in commands:
+                run(["scripts/bench.sh", *command.split()], Path(folder, name))
+            rows = [Row(*json.loads(line)) for line in Path(folder, name).read_text().splitlines()]
+            parts[name] = table(commands, rows)
+            all_rows |= {row.measurement: row for row in rows}
+        parts["summary"] = summary(all_rows)
+        shutil.copy(plot, "docs")
+    marked = re.compile(r"(<!--bench:(\w+)-->).*?(<!--end-->)", re.DOTALL)
+    for page in (Path("README.md"), Path("docs/benchmarks.md")):
+        page.write_text(marked.sub(lambda it: f"{it[1]}\n\n{parts[it[2]]}\n\n{it[3]}", page.read_text()))
+    print(f"\nupdated README.md and docs/benchmarks.md after {(time.monotonic() - began) / 60:.0f} minutes")
+
+
+if __name__ == "__main__":
+    main()
