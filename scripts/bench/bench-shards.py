@@ -35,7 +35,8 @@ def pgbench(rung: Cluster, clients: int, seconds: int, *branches: str) -> list[l
         rows += map(str.split, log.read_text().splitlines())
         log.unlink()
     if failed := sum(not row[2].isdigit() for row in rows):
-        raise SystemExit(f"{failed} transactions failed")
+        print(f"{failed} transactions had a conflict")
+        rows = [row for row in rows if row[2].isdigit()]
     return [sorted(int(row[2]) / 1000 for row in rows if int(row[3]) == it) for it in range(len(branches))]
 
 

@@ -247,6 +247,9 @@ class Nodes:
         return sum(node.cpu_seconds() for node in self.rung.nodes) * TICKS
 
     def end(self):
+        for node in self.rung.nodes:
+            node.kill()
+        wait_for("the servers to exit", lambda: subprocess.run(["pgrep", "-f", self.folder], capture_output=True).returncode)
         self.cleanup.close()
 
 

@@ -101,7 +101,8 @@ def run(command: list[str], results: Path) -> None:
 def main() -> None:
     require(*PACKAGES.split())
     os.chdir(ROOT)
-    began, parts, all_rows = time.monotonic(), {"run": describe_run()}, {}
+    began, parts = time.monotonic(), {"run": describe_run()}
+    all_rows: dict[str, Row] = {}
     with tempfile.TemporaryDirectory() as folder:
         plot = Path(folder, "journey.svg")
         run(["scripts/journey.sh", "--page", os.devnull, "--picture", str(plot)], Path(os.devnull))
