@@ -190,7 +190,7 @@ fn the_deploy_continues_if_nothing_judges_it() {
     let mut world = watched(|_| {});
     world.view.now_ms += MAX_WATCH_MS + GRACE_MS;
     world.settle();
-    let mut steps = world.machine.state.operations.values().flat_map(|it| &it.steps);
+    let mut steps = world.machine.state.operations.values().flat_map(|it| it.steps.iter());
     assert!(steps.any(|step| step.note == UNWATCHED));
     assert_eq!(world.releases(), [2]);
 }
