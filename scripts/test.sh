@@ -17,6 +17,8 @@ export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 export PYTHONDONTWRITEBYTECODE=1
 [ "${1:-}" != server ] || exec python3 tests/server/main.py "${@:2}"
 unset RUNG_DATA RUNG_BIN RUNG_LOG
+# The linters and doc tests must compile in the same mode as scripts/ci/build.sh.
+compgen -G 'target/debug/incremental/*' >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 case ${1:-} in
     '' | ci | clusters | citus) ;;
