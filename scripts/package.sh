@@ -48,6 +48,10 @@ stage_common() { # DIR
         cat "$root/LICENSE-MIT" "$root/LICENSE-APACHE"
         printf '\nThe dashboard includes uPlot:\n\n'
         cat "$root/node/operations/dashboard/assets/vendor/uPlot.LICENSE"
+        if ! python3 "$sources/licenses.py"; then
+            [ -n "${RUNG_BIN:-}" ] || exit 1
+            say "the licenses of the dependencies are missing, so do not publish this package"
+        fi
     } >"$share/doc/rung/copyright"
     install -D -m 644 -t "$share/rung/examples/notes-python" "$root"/examples/notes-python/{README.md,app.py,rung.toml}
 }
