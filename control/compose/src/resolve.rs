@@ -17,6 +17,7 @@ use crate::stores::{self, Stock};
 use crate::text::is;
 
 const TASK_TIMEOUT_MS: u64 = 3_600_000;
+const REMOTE_CONTEXT: &str = r"^(\w+://|[\w.-]+@[\w.-]+:)";
 const HIDDEN: &str = "(hidden)";
 
 #[derive(Default, Serialize)]
@@ -64,7 +65,7 @@ pub fn resolve(input: &Input, settings: &Settings) -> Result<Resolved, Error> {
             findings,
         }
         .add_all(spec)?;
-        complete_build(name, &mut service, &project)?;
+        complete_build(name, &mut service, &project, &mut out.findings)?;
         service.options.own_names =
             Vec::from_iter(BTreeSet::from_iter(networks.values().flatten().cloned()));
         (service.placement.networks, service.options.is_internal) = (networks, is_internal);
@@ -169,7 +170,12 @@ fn networks(
     Ok((networks, is_internal))
 }
 
-fn complete_build(name: &str, service: &mut Service, project: &Project) -> Result<(), Error> {
+fn complete_build(
+    name: &str,
+    service: &mut Service,
+    project: &Project,
+    findings: &mut Findings,
+) -> Result<(), Error> {
     let document = &project.document;
     if service.build.is_none() {
         service
@@ -181,6 +187,12 @@ fn complete_build(name: &str, service: &mut Service, project: &Project) -> Resul
             .values()
             .filter(|it| it.image == service.image)
             .find_map(|it| it.build.clone());
+    }
+    if service.build.take_if(|it| is(REMOTE_CONTEXT, &it.context)).is_some() {
+        if service.image.is_none() {
+            return Err(invalid(name, "its build context is a URL; clone it and use that path"));
+        }
+        findings.refuse(name, "build.context", "a URL cannot be built; it would use its `image`");
     }
     for grant in service.build.iter().flat_map(|it| &it.secrets) {
         let secret = document
