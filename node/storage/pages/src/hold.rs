@@ -31,7 +31,7 @@ pub(crate) fn open_held(main: &Path) -> io::Result<File> {
     let file = File::open(main)?;
     let until = Instant::now() + PATIENCE;
     loop {
-        match hold(&file) {
+        match set_lock(&file, libc::F_RDLCK) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < until => {
                 std::thread::sleep(ASK_AGAIN);
             }
@@ -40,10 +40,16 @@ pub(crate) fn open_held(main: &Path) -> io::Result<File> {
     }
 }
 
-fn hold(file: &File) -> io::Result<()> {
+/// Removes the lock of [`open_held`]. Closing the file is not enough, because a child process has
+/// a duplicate of every descriptor between `fork` and `exec`.
+pub(crate) fn release(file: &File) -> io::Result<()> {
+    set_lock(file, libc::F_UNLCK)
+}
+
+fn set_lock(file: &File, kind: libc::c_int) -> io::Result<()> {
     // SAFETY: all zero is a value of this C struct.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    lock.l_type = libc::F_RDLCK as libc::c_short;
+    lock.l_type = kind as libc::c_short;
     lock.l_whence = libc::SEEK_SET as libc::c_short;
     (lock.l_start, lock.l_len) = (SHARED_FIRST, SHARED_BYTES);
     // SAFETY: the descriptor is open while `file` is borrowed, and the lock is read only

@@ -24,6 +24,7 @@ impl PageStore {
             return Err(PagesError::Broken("the database is still in use".to_owned()));
         }
         let main = self.files.main.clone();
+        crate::hold::release(&self.images.main).map_err(PagesError::io("unlock", &main))?;
         drop(self);
         move_file(&main, path)?;
         set_journal_mode(path, "delete")
@@ -82,4 +83,19 @@ fn move_file(from: &Path, to: &Path) -> Result<(), PagesError> {
         renamed => renamed,
     };
     moved.map_err(PagesError::io("move", from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_descriptor_that_a_child_inherited_does_not_lock_the_result() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = PageStore::open(&dir.path().join("store"), Options::default()).unwrap();
+        let _inherited = store.images.main.try_clone().unwrap();
+        let path = dir.path().join("result.db");
+        store.into_file(&path).unwrap();
+        Connection::open(path).unwrap().execute_batch("CREATE TABLE t (n)").unwrap();
+    }
 }
