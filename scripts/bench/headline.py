@@ -38,10 +38,10 @@ TABLES = {
 README = {
     "SIGKILL, busy database: ms": "`kill -9` of an embedded primary to the next acknowledged write, ms",
     "gunicorn: pages served, % of capacity": "Pages served under a tenfold crowd, % of capacity",
-    "100B responses: per CPU second": "Proxied 100-byte responses per CPU second",
-    "Publish, 3 nodes, 500 in flight: jobs per second": "Confirmed jobs per second, three nodes",
+    "100B responses: per CPU second": "Proxied 100-byte responses per CPU second, app on the same node",
+    "Publish, 3 nodes, 500 in flight: jobs per second": "Confirmed jobs per second, three nodes, 500 in flight",
     "PostgreSQL engine, simple-update, prepared: per second": "pgbench updates per second, three PostgreSQL servers",
-    "PostgreSQL engine, saturated: CPU ms each": "CPU ms for a whole request with SQL, Redis and a queue",
+    "PostgreSQL engine, saturated: CPU ms each": "CPU ms per request with SQL, Redis and a queue, at saturation",
 }
 
 
