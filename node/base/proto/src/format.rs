@@ -24,9 +24,10 @@
 //! | 17 | 0.4 | sandboxes, memory and CPU limits of databases |
 //! | 18 | 0.5 | watched rollouts, blocked addresses, settings of the request queue, retained variables, effects of steps, restores that switch all stores at once, undoing of sharding, `ctl grow` |
 //! | 19 | 0.6 | read leases, current reads by default, regions and homes of apps, outcomes of requests, new backup chains after a revert |
+//! | 20 | 0.7 | hidden columns, online moves to PostgreSQL, backlogs in Redis and SQL |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 19;
+pub const FORMAT: u32 = 20;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
