@@ -12,6 +12,8 @@ const OPTIONS: &[&str] = &[
     "SQLITE_ENABLE_DBSTAT_VTAB",
     "SQLITE_ENABLE_COLUMN_METADATA",
     "SQLITE_ENABLE_STAT4",
+    // The rows that change during a move to PostgreSQL.
+    "SQLITE_ENABLE_PREUPDATE_HOOK",
     // The defaults of `libsqlite3-sys`, which `rusqlite` is tested with.
     "SQLITE_DEFAULT_FOREIGN_KEYS=1",
     "SQLITE_ENABLE_API_ARMOR",
