@@ -11,6 +11,9 @@ use crate::{Context, PgType};
 /// The longest program of a brief statement, in instructions.
 const LONGEST: usize = 2_000;
 
+/// Marks a `Delete` that only calls the pre-update hook.
+const OPFLAG_ISNOOP: i64 = 0x40;
+
 /// One instruction of SQLite's machine.
 struct Instruction {
     address: i64,
@@ -73,10 +76,11 @@ fn is_brief(program: &[Instruction]) -> bool {
     let gathered: HashSet<i64> =
         program.iter().filter(|it| it.name == "OpenEphemeral").map(|it| it.p1).collect();
     let has = |name: &str| program.iter().any(|it| it.name == name);
+    let deletes = program.iter().any(|it| it.name == "Delete" && it.p2 & OPFLAG_ISNOOP == 0);
     program.len() <= LONGEST
         // It gives a row another key. SQLite tells of the new one only, and whoever wants to
         // know which rows are changed does better with none of these.
-        && !(has("Delete") && has("Insert"))
+        && !(deletes && has("Insert"))
         && program.iter().all(|it| match it.name.as_str() {
             "Next" | "Prev" | "SorterNext" => gathered.contains(&it.p1),
             // To the beginning, once, after the transaction was begun.
