@@ -10,6 +10,7 @@ mod delete;
 mod expression;
 mod from;
 mod insert;
+mod like;
 mod names;
 mod operators;
 mod ordering;
@@ -28,6 +29,7 @@ mod update;
 pub(crate) mod window_functions;
 mod with;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sqlparser::ast::{Expr, Query};
@@ -39,7 +41,7 @@ use crate::result::ResultColumn;
 use crate::{Catalog, PgType, Relation, SqlError, SqlState, TypeUse};
 use casts::Conversion;
 use expression::Expression;
-pub(crate) use expression::{quoted, quoted_string};
+pub(crate) use expression::{is_volatile, quoted, quoted_string, value_literal};
 pub(crate) use plan::{LiftedValue, Plan, Tag, plan};
 use query::NamedQuery;
 use scope::{Place, Relations, Scope, ScopeRelation};
@@ -57,6 +59,8 @@ pub(crate) struct Analyzer<'a> {
     parameters: Vec<Option<PgType>>,
     /// Literals that were taken out of the text, as they are used.
     lifted_values: Vec<LiftedValue>,
+    /// See [`Plan::likes`].
+    likes: BTreeSet<(String, String)>,
     alias_count: usize,
     named_queries: Vec<NamedQuery>,
     depth: usize,
@@ -189,6 +193,7 @@ impl<'a> Analyzer<'a> {
             context,
             parameters: parameter_types.iter().map(known).collect(),
             lifted_values: Vec::new(),
+            likes: BTreeSet::new(),
             alias_count: 0,
             named_queries: Vec::new(),
             depth: 0,

@@ -5,7 +5,7 @@
 //! the table `_rung_relations`, written by the same transaction as the change, so
 //! that it travels to replicas with the pages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,26 @@ pub struct Relation {
     /// column's.
     #[serde(default)]
     pub next_column: i16,
+    #[serde(default, skip_serializing_if = "RowFormat::is_plain")]
+    pub row_format: RowFormat,
+}
+
+/// How a table's stored rows differ from its columns, after changes that did not rewrite them.
+/// It describes one file, so it may differ between shards. Needs cluster format 20.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct RowFormat {
+    /// The numbers of dropped columns that still have a place in each row.
+    pub(crate) dropped: BTreeSet<i16>,
+    /// By column number, SQLite's literal of the value in rows that predate the column.
+    pub(crate) missing: BTreeMap<i16, String>,
+    /// Whether rows are stored by their primary key, if that no longer follows from the columns.
+    pub(crate) is_keyed: Option<bool>,
+}
+
+impl RowFormat {
+    fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Relation {

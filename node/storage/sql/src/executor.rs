@@ -9,9 +9,11 @@ mod copy_split;
 mod copy_text;
 mod deferred;
 mod errors;
+mod generic_plan;
 mod guards;
 mod keys;
 mod lifted;
+mod like_ranges;
 mod plans;
 mod regex_indexes;
 mod run;
@@ -24,6 +26,7 @@ use rusqlite::config::DbConfig;
 
 pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
+pub(crate) use generic_plan::GenericPlan;
 pub(crate) use regex_indexes::RegexIndexes;
 pub use touched::Written;
 
@@ -56,6 +59,7 @@ pub struct Executor {
     catalog_state: CatalogState,
     /// `catalog` was loaded in a transaction that had changed it.
     is_catalog_provisional: bool,
+    hides_columns: bool,
     system: System,
     plans: Plans,
     noted: Noted,
@@ -96,6 +100,7 @@ impl Executor {
             catalog: Arc::default(),
             catalog_state,
             is_catalog_provisional: false,
+            hides_columns: false,
             plans: Plans::new(),
             noted,
             known_share: None,
@@ -103,6 +108,12 @@ impl Executor {
             written: Written::default(),
             buffer: Vec::new(),
         })
+    }
+
+    /// Lets `ALTER TABLE` add and drop columns without rewriting rows. Releases before cluster
+    /// format 20 cannot use such a table.
+    pub fn set_hides_columns(&mut self, is_enabled: bool) {
+        self.hides_columns = is_enabled;
     }
 
     /// Creates the tables of the catalog in an empty database.
@@ -328,7 +339,7 @@ impl Executor {
                 self.copy_out(command, parameter_types, parameters, context, rows)
             }
             (Kind::Read, Body::Explain(statement)) => {
-                self.explain(statement, parameter_types, context, rows)
+                self.explain(statement, parameter_types, parameters, context, rows)
             }
             (Kind::Session(command), _) => match &**command {
                 SessionCommand::SetConstraints { names, deferred } => {
@@ -360,6 +371,8 @@ impl Executor {
             cacheable: false,
             is_brief: Default::default(),
             tables: Default::default(),
+            likes: Default::default(),
+            generic: Default::default(),
         };
         self.explained(error, &plan, &[])
     }
@@ -403,8 +416,8 @@ impl Executor {
         self.context.set(context);
         let complete = match statement.body() {
             Body::Statement(ast) => {
-                let extras = statement.extras();
-                schema::execute_schema(&self.connection, &catalog, ast, extras, context)
+                let (extras, hides) = (statement.extras(), self.hides_columns);
+                schema::execute_schema(&self.connection, &catalog, ast, extras, hides, context)
             }
             Body::Schema(command) => {
                 schema::execute_command(&self.connection, &catalog, command, context)
@@ -462,6 +475,7 @@ impl Executor {
         &mut self,
         statement: &Statement,
         parameter_types: &[Option<PgType>],
+        parameters: &Parameters,
         context: &Context,
         rows: &mut dyn RowSink,
     ) -> Result<Complete, SqlError> {
@@ -475,7 +489,9 @@ impl Executor {
             ));
         }
         let plan = self.plan(statement, parameter_types, context)?;
-        self.explain_plan(&plan, rows)
+        let values = run::decoded(&plan, parameters, context)
+            .unwrap_or_else(|_| vec![rusqlite::types::Value::Null; plan.parameters.len()]);
+        self.explain_plan(&plan, &values, rows)
     }
 
     /// Why the transaction could not be committed now: a deferred foreign key that
@@ -523,6 +539,7 @@ fn set_up(connection: &Connection, context: &SharedContext) -> rusqlite::Result<
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)?;
     connection.set_prepared_statement_cache_capacity(PREPARED_STATEMENTS);
+    crate::statistics::disable_bloom_filters(connection);
     functions::register(connection, context)?;
     guards::register(connection)
 }

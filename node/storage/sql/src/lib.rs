@@ -31,6 +31,7 @@ pub mod settings;
 pub mod sharding;
 mod signature;
 mod statement;
+pub mod statistics;
 mod system;
 mod tape;
 mod values;
@@ -39,8 +40,8 @@ mod walk;
 use rung_sqlite as _;
 
 pub use catalog::{
-    Catalog, Column, Constraint, ConstraintKind, Identity, Index, Relation, RelationKind, Sequence,
-    TypeUse,
+    Catalog, Column, Constraint, ConstraintKind, Identity, Index, Relation, RelationKind,
+    RowFormat, Sequence, TypeUse,
 };
 pub use catalog_store::{install, load_catalog, load_version};
 pub use context::{Context, Effects, SharedContext};

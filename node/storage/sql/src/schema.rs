@@ -20,6 +20,7 @@ mod maintenance;
 pub(crate) mod names;
 mod objects;
 mod rename;
+mod row_format;
 mod schema_table;
 mod sequences;
 pub(crate) mod sqlite_text;
@@ -35,6 +36,7 @@ use sqlparser::ast::{Query, Select, SelectInto, SetExpr, Statement};
 
 pub(crate) use commands::{ColumnChange, Renamed, SchemaCommand};
 pub(crate) use maintenance::maintain;
+pub(crate) use schema_table::reload;
 pub(crate) use sequences::Options as SequenceOptions;
 
 use crate::catalog_store::{self, store_error};
@@ -50,13 +52,15 @@ pub(crate) fn execute_schema(
     catalog: &Catalog,
     statement: &Statement,
     extras: &Extras,
+    hides_columns: bool,
     context: &Context,
 ) -> Result<Complete, SqlError> {
     atomically(connection, || {
         let mut change = Change::new(connection, catalog, context);
+        change.hides_columns = hides_columns;
         change.identities.extend(extras.identities.iter().cloned());
         let (tag, rows) = dispatch(&mut change, statement)?;
-        finish(&change)?;
+        finish(&mut change)?;
         let complete = match rows {
             None => complete(tag),
             Some(rows) => {
@@ -78,7 +82,7 @@ pub(crate) fn execute_command(
     atomically(connection, || {
         let mut change = Change::new(connection, catalog, context);
         commands::run(&mut change, command)?;
-        finish(&change)?;
+        finish(&mut change)?;
         Ok(complete(command.tag()))
     })
 }
@@ -93,7 +97,7 @@ pub(crate) fn take_over(
     atomically(connection, || {
         let mut change = Change::new(connection, before, context);
         change.after = after;
-        finish(&change)
+        finish(&mut change)
     })
 }
 
@@ -102,7 +106,7 @@ fn complete(tag: &str) -> Complete {
 }
 
 /// Sequences are saved before rows are filled, which may take their values.
-fn finish(change: &Change<'_>) -> Result<(), SqlError> {
+fn finish(change: &mut Change<'_>) -> Result<(), SqlError> {
     let same = change.before.relations == change.after.relations
         && change.before.sequences == change.after.sequences
         // ALTER COLUMN ... TYPE ... USING may keep the type.
@@ -110,6 +114,7 @@ fn finish(change: &Change<'_>) -> Result<(), SqlError> {
     if same {
         return Ok(());
     }
+    change.rebuilt = row_format::decide(change)?;
     catalog_store::save(change.connection, change.before, &change.after)?;
     apply::apply(change)
 }

@@ -117,6 +117,14 @@ pub(crate) fn names_collation(sql: &str) -> bool {
     sql.contains("COLLATE")
 }
 
+/// Whether an expression may have side effects, or vary within a statement.
+pub(crate) fn is_volatile(sql: &str) -> bool {
+    let sequences = ["nextval", "setval", "currval", "lastval"];
+    let others = ["random", "now('clock')", "set_config", "advisory"];
+    let mut calls = sql.split("rung_").skip(1);
+    calls.any(|call| sequences.iter().chain(&others).any(|name| call.starts_with(name)))
+}
+
 /// A name as SQLite reads it.
 pub(crate) fn quoted(name: &str) -> String {
     let mut text = String::with_capacity(name.len() + 2);

@@ -100,6 +100,10 @@ impl Analyzer<'_> {
                 None if is_row_number(relation, column) => {
                     defaults.push((column.name.clone(), no_null(relation, column)));
                 }
+                // SQLite's default is the value of the rows that predate the column.
+                None if relation.row_format.missing.contains_key(&column.number) => {
+                    defaults.push((column.name.clone(), "NULL".to_owned()));
+                }
                 None => {}
             }
         }

@@ -245,23 +245,6 @@ impl Analyzer<'_> {
         Ok(Expression::sql(format!("({not}{any})"), PgType::Bool))
     }
 
-    pub fn like(
-        &mut self,
-        expr: &Expr,
-        pattern: &Expr,
-        escape: Option<&Expr>,
-        operator: &str,
-        scope: Scope<'_>,
-    ) -> Result<Expression, SqlError> {
-        let value = self.expression(expr, scope)?;
-        let mut pattern = self.expression(pattern, scope)?;
-        if let Some(escape) = escape {
-            let escape = self.expression(escape, scope)?;
-            pattern = self.call_function("like_escape", vec![pattern, escape])?;
-        }
-        self.operator(operator, vec![value, pattern])
-    }
-
     pub fn similar(
         &mut self,
         expr: &Expr,

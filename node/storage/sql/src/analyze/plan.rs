@@ -1,5 +1,6 @@
 //! A statement as SQLite executes it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use sqlparser::ast::{self, Query, SetExpr};
@@ -7,6 +8,7 @@ use sqlparser::ast::{self, Query, SetExpr};
 use super::Analyzer;
 use super::expression::Lifted;
 use super::query::QueryColumn;
+use crate::executor::GenericPlan;
 use crate::parse::Extras;
 use crate::result::ResultColumn;
 use crate::{Catalog, Context, PgType, Relation, RelationKind, SqlError, SqlState, TypeUse};
@@ -49,6 +51,10 @@ pub(crate) struct Plan {
     pub is_brief: OnceLock<bool>,
     /// The tables that it reads, or writes if it does, once somebody has asked.
     pub tables: OnceLock<Arc<[Arc<str>]>>,
+    /// The value and the constant pattern of each `LIKE` that an index may serve, in SQLite's SQL.
+    pub likes: BTreeSet<(String, String)>,
+    /// Must be reset when `sql` changes.
+    pub generic: Arc<GenericPlan>,
 }
 
 /// A literal that was taken out, as a value of a type.
@@ -99,6 +105,8 @@ pub(crate) fn plan(
                     cacheable: analyzer.cacheable,
                     is_brief: OnceLock::new(),
                     tables: OnceLock::new(),
+                    likes: analyzer.likes,
+                    generic: Arc::default(),
                 });
             }
         },
@@ -116,6 +124,8 @@ pub(crate) fn plan(
         cacheable: analyzer.cacheable,
         is_brief: OnceLock::new(),
         tables: OnceLock::new(),
+        likes: analyzer.likes,
+        generic: Arc::default(),
     })
 }
 

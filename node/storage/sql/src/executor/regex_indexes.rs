@@ -85,7 +85,7 @@ fn view_as_cte(create: &str) -> Option<String> {
 }
 
 /// The offsets of the characters outside string literals and quoted identifiers.
-fn unquoted_offsets(sql: &str) -> impl Iterator<Item = usize> {
+pub(super) fn unquoted_offsets(sql: &str) -> impl Iterator<Item = usize> {
     let mut quote = None;
     sql.char_indices().filter_map(move |(offset, character)| {
         match (quote, character) {

@@ -5,8 +5,9 @@ use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
 use rusqlite::types::{Value, ValueRef};
-use rusqlite::{CachedStatement, Row};
+use rusqlite::{Connection, Row, Statement};
 
+use super::like_ranges::with_ranges;
 use super::{Executor, errors, explain_column};
 use crate::analyze::{Plan, Tag};
 use crate::result::{Complete, Formats, Parameters, ResultColumn, RowSink};
@@ -25,9 +26,23 @@ impl Executor {
         context: &Context,
         sink: &mut dyn RowSink,
     ) -> Result<Complete, SqlError> {
-        let result = self.step(plan, values, formats, context, sink);
-        if self.buffer.capacity() > BUFFER_KEPT {
-            self.buffer = Vec::new();
+        let ranged = with_ranges(&self.connection, plan, values);
+        let (sql, bound) = match &ranged {
+            Some((sql, values)) => (sql.as_str(), values.as_slice()),
+            None => (plan.generic.choose(&plan.sql), values),
+        };
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let prepared = self.connection.prepare_cached(sql).map_err(Failure::from);
+        let result = prepared.and_then(|mut statement| {
+            bind(&mut statement, bound)?;
+            let result = self.step(plan, &mut statement, &mut buffer, formats, context, sink);
+            if ranged.is_none() {
+                plan.generic.record(&self.connection, &statement, &plan.sql, values);
+            }
+            result
+        });
+        if buffer.capacity() <= BUFFER_KEPT {
+            self.buffer = buffer;
         }
         match result {
             Ok(complete) => Ok(complete),
@@ -37,15 +52,14 @@ impl Executor {
     }
 
     fn step(
-        &mut self,
+        &self,
         plan: &Plan,
-        values: &[Value],
+        statement: &mut Statement<'_>,
+        buffer: &mut Vec<u8>,
         formats: &Formats,
         context: &Context,
         sink: &mut dyn RowSink,
     ) -> Result<Complete, Failure> {
-        let mut statement = self.connection.prepare_cached(&plan.sql)?;
-        bind(&mut statement, values)?;
         if plan.tag == Tag::Insert {
             self.noted.clear();
         }
@@ -66,10 +80,10 @@ impl Executor {
             if suspended {
                 break;
             }
-            self.buffer.clear();
-            write_row(&mut self.buffer, row, &columns, &self.catalog, context)?;
+            buffer.clear();
+            write_row(buffer, row, &columns, &self.catalog, context)?;
             count += 1;
-            suspended = sink.row(&self.buffer, columns.len()).is_break();
+            suspended = sink.row(buffer, columns.len()).is_break();
         }
         drop(rows);
         if suspended && plan.tag != Tag::Select {
@@ -83,10 +97,14 @@ impl Executor {
     pub(super) fn explain_plan(
         &mut self,
         plan: &Plan,
+        values: &[Value],
         sink: &mut dyn RowSink,
     ) -> Result<Complete, SqlError> {
         let column = explain_column();
-        let lines = self.plan_lines(plan).map_err(|error| errors::plain(&error))?;
+        let (sql, values) = with_ranges(&self.connection, plan, values)
+            .unwrap_or_else(|| (plan.sql.clone(), values.to_vec()));
+        let lines =
+            plan_lines(&self.connection, &sql, &values).map_err(|error| errors::plain(&error))?;
         let mut count = 0;
         if sink.columns(&[column]).is_continue() {
             for line in lines {
@@ -103,25 +121,29 @@ impl Executor {
         }
         Ok(Complete { tag: "EXPLAIN".to_owned(), rows: count, ..Complete::default() })
     }
+}
 
-    fn plan_lines(&self, plan: &Plan) -> rusqlite::Result<Vec<String>> {
-        let text = format!("EXPLAIN QUERY PLAN {}", plan.sql);
-        let mut statement = self.connection.prepare(&text)?;
-        let mut depths: Vec<(i64, usize)> = Vec::new();
-        let mut lines = Vec::new();
-        let mut rows = statement.raw_query();
-        while let Some(row) = rows.next()? {
-            let (id, parent): (i64, i64) = (row.get(0)?, row.get(1)?);
-            let step: String = row.get(3)?;
-            let above = depths.iter().find(|(known, _)| *known == parent);
-            let depth = above.map_or(0, |(_, depth)| depth + 1);
-            depths.push((id, depth));
-            let arrow = if depth == 0 { "" } else { "->  " };
-            let indent = depth.saturating_sub(1) * 6 + if depth == 0 { 0 } else { 2 };
-            lines.push(format!("{:indent$}{arrow}{step}", ""));
-        }
-        Ok(lines)
+pub(super) fn plan_lines(
+    connection: &Connection,
+    sql: &str,
+    values: &[Value],
+) -> rusqlite::Result<Vec<String>> {
+    let mut statement = connection.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
+    bind(&mut statement, values)?;
+    let mut depths: Vec<(i64, usize)> = Vec::new();
+    let mut lines = Vec::new();
+    let mut rows = statement.raw_query();
+    while let Some(row) = rows.next()? {
+        let (id, parent): (i64, i64) = (row.get(0)?, row.get(1)?);
+        let step: String = row.get(3)?;
+        let above = depths.iter().find(|(known, _)| *known == parent);
+        let depth = above.map_or(0, |(_, depth)| depth + 1);
+        depths.push((id, depth));
+        let arrow = if depth == 0 { "" } else { "->  " };
+        let indent = depth.saturating_sub(1) * 6 + if depth == 0 { 0 } else { 2 };
+        lines.push(format!("{:indent$}{arrow}{step}", ""));
     }
+    Ok(lines)
 }
 
 /// Why a statement failed.
@@ -179,7 +201,7 @@ fn unknown_format(format: i16) -> SqlError {
 }
 
 /// Parameters that the statement does not mention have no place in SQLite's.
-pub(super) fn bind(statement: &mut CachedStatement<'_>, values: &[Value]) -> rusqlite::Result<()> {
+pub(super) fn bind(statement: &mut Statement<'_>, values: &[Value]) -> rusqlite::Result<()> {
     let known = statement.parameter_count();
     for (index, value) in values.iter().take(known).enumerate() {
         statement.raw_bind_parameter(index + 1, value)?;

@@ -13,9 +13,9 @@ use rusqlite::Connection;
 use super::change::Change;
 use super::names::quote;
 use super::schema_table::{self, Entry};
-use super::sqlite_text::{self, layout, storage};
+use super::sqlite_text;
 use super::{checks, errors};
-use crate::{Catalog, Column, Index, Relation, RelationKind, SqlError};
+use crate::{Catalog, Index, Relation, RelationKind, SqlError, statistics};
 
 const REBUILT: &str = "_rung_rebuilt";
 
@@ -49,7 +49,7 @@ pub(super) fn apply(change: &Change<'_>) -> Result<(), SqlError> {
         .filter(|pair| !Arc::ptr_eq(pair.before, pair.after))
         .collect();
     let (rebuilt, rewritten): (Vec<_>, Vec<_>) =
-        pairs.iter().partition(|pair| needs_rebuild(change, pair));
+        pairs.iter().partition(|pair| change.rebuilt.contains(&pair.after.oid));
     for pair in &pairs {
         checks::nulls(change, pair.before, pair.after)?;
         drop_indexes(change, pair)?;
@@ -81,6 +81,16 @@ pub(super) fn apply(change: &Change<'_>) -> Result<(), SqlError> {
         if !kept_views.contains(&view.oid) {
             run(change.connection, &sqlite_text::view(view, &change.after, change.context)?)?;
         }
+    }
+    if statistics::exist(change.connection)? {
+        // Beside indexes with statistics, one without any would look the most selective.
+        let reindexed = rewritten.iter().filter(|Pair { before, after }| {
+            before.name != after.name
+                || before.indexes != after.indexes
+                || before.keys().ne(after.keys())
+        });
+        let names = reindexed.chain(&rebuilt).map(|pair| pair.after.name.as_str());
+        statistics::analyze(change.connection, names)?;
     }
     Ok(())
 }
@@ -115,36 +125,6 @@ fn drop_tables(change: &Change<'_>, tables: &[&Arc<Relation>]) -> Result<(), Sql
     Ok(())
 }
 
-/// Whether the rows of a table must be written anew.
-fn needs_rebuild(change: &Change<'_>, pair: &Pair<'_>) -> bool {
-    let (before, after) = (pair.before, pair.after);
-    let same_place = |old: &Column, new: &Column| {
-        old.number == new.number
-            && storage(&old.data_type.base) == storage(&new.data_type.base)
-            && old.generated == new.generated
-            && (!new.generated || old.default == new.default)
-            && !change.values.contains_key(&(after.oid, new.number))
-    };
-    let keeps_columns = after.columns.len() >= before.columns.len()
-        && before.columns.iter().zip(&after.columns).all(|(old, new)| same_place(old, new))
-        && after.columns[before.columns.len()..].iter().all(|column| !column.generated);
-    !keeps_columns || before.columns.is_empty() || !same_layout(before, after)
-}
-
-/// Whether rows lie by the same columns, whatever these are called.
-fn same_layout(before: &Relation, after: &Relation) -> bool {
-    use sqlite_text::Layout;
-    let numbers = |relation: &Relation, names: &[String]| -> Vec<Option<i16>> {
-        names.iter().map(|name| relation.column(name).map(|column| column.number)).collect()
-    };
-    match (layout(before), layout(after)) {
-        (Layout::Hidden, Layout::Hidden) => true,
-        (Layout::Numbered(a), Layout::Numbered(b)) => numbers(before, &[a]) == numbers(after, &[b]),
-        (Layout::Keyed(a), Layout::Keyed(b)) => numbers(before, &a) == numbers(after, &b),
-        _ => false,
-    }
-}
-
 fn index_oids(table: &Relation) -> BTreeSet<u32> {
     let own = table.indexes.iter().map(|index| index.oid);
     own.chain(table.keys().filter_map(|key| key.index_oid)).collect()
@@ -152,7 +132,7 @@ fn index_oids(table: &Relation) -> BTreeSet<u32> {
 
 /// Drops the indexes that go, or all if the table is rebuilt.
 fn drop_indexes(change: &Change<'_>, pair: &Pair<'_>) -> Result<(), SqlError> {
-    let remaining = match needs_rebuild(change, pair) {
+    let remaining = match change.rebuilt.contains(&pair.after.oid) {
         true => BTreeSet::new(),
         false => index_oids(pair.after),
     };
@@ -230,9 +210,11 @@ fn index_entry(old: &str, name: &str, table: &Relation, text: String) -> Entry {
 
 /// New columns of a table whose rows were kept.
 fn fill(change: &Change<'_>, pair: &Pair<'_>) -> Result<(), SqlError> {
-    let new = &pair.after.columns[pair.before.columns.len()..];
-    let assignments: Vec<String> = new
+    let assignments: Vec<String> = pair
+        .after
+        .columns
         .iter()
+        .filter(|column| !pair.after.row_format.missing.contains_key(&column.number))
         .filter_map(|column| {
             let value = change.values.get(&(pair.after.oid, column.number))?;
             Some(format!("{} = {value}", quote(&column.name)))

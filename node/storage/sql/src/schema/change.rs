@@ -1,6 +1,6 @@
 //! A change of the schema: the catalog before it, and as it shall be after it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use rusqlite::Connection;
@@ -25,6 +25,10 @@ pub(super) struct Change<'a> {
     pub identities: VecDeque<Options>,
     /// What its client is told besides.
     pub notices: Vec<String>,
+    /// See [`crate::Executor::set_hides_columns`].
+    pub hides_columns: bool,
+    /// The oids of the tables whose rows must be rewritten.
+    pub rebuilt: BTreeSet<u32>,
 }
 
 impl<'a> Change<'a> {
@@ -37,6 +41,8 @@ impl<'a> Change<'a> {
             values: HashMap::new(),
             identities: VecDeque::new(),
             notices: Vec::new(),
+            hides_columns: false,
+            rebuilt: BTreeSet::new(),
         }
     }
 

@@ -57,6 +57,7 @@ fn empty(change: &Change<'_>, name: String) -> Result<Relation, SqlError> {
         definition: None,
         comment: None,
         next_column: 1,
+        row_format: Default::default(),
     })
 }
 

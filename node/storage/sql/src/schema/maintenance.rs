@@ -1,15 +1,14 @@
 //! `VACUUM` and `ANALYZE`.
 
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 
 use super::change::missing_relation;
 use super::names;
+use super::sqlite_text::DROPPED_PREFIX;
 use crate::catalog_store::store_error;
 use crate::statement::Vacuum;
-use crate::{Catalog, Complete, RelationKind, SqlError};
-
-/// Rows that ANALYZE looks at of each index, so that it takes a bounded time.
-const ANALYSIS_LIMIT: u32 = 1000;
+use crate::{Catalog, Complete, RelationKind, SqlError, statistics};
 
 /// Carries out VACUUM or ANALYZE.
 ///
@@ -29,6 +28,7 @@ pub(crate) fn maintain(
         }
     }
     if vacuum.full {
+        erase_dropped_columns(connection, catalog).map_err(store_error)?;
         connection.execute_batch("VACUUM").map_err(store_error)?;
     }
     if vacuum.analyze {
@@ -39,14 +39,30 @@ pub(crate) fn maintain(
 }
 
 fn analyze(connection: &Connection, catalog: &Catalog, tables: &[String]) -> Result<(), SqlError> {
-    connection.pragma_update(None, "analysis_limit", ANALYSIS_LIMIT).map_err(store_error)?;
     let all = catalog.relations.values().filter(|relation| {
         relation.kind == RelationKind::Table
             && (tables.is_empty() || tables.contains(&relation.name))
     });
-    for table in all {
-        let text = format!("ANALYZE {}", names::quote(&table.name));
-        connection.execute_batch(&text).map_err(store_error)?;
+    super::atomically(connection, || statistics::analyze(connection, all.map(|it| &*it.name)))
+}
+
+/// Updates the rows that still hold values of dropped columns, which clears these.
+fn erase_dropped_columns(connection: &Connection, catalog: &Catalog) -> rusqlite::Result<()> {
+    // Rows may violate constraints that are NOT VALID.
+    let enforce = |on: bool| {
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)?;
+        connection.pragma_update(None, "ignore_check_constraints", !on)
+    };
+    for table in catalog.relations.values() {
+        let Some(column) = table.columns.iter().rfind(|it| !it.generated) else { continue };
+        let (name, column) = (names::quote(&table.name), names::quote(&column.name));
+        for number in &table.row_format.dropped {
+            let update = format!(
+                "UPDATE {name} SET {column} = {column} WHERE {DROPPED_PREFIX}{number} IS NOT NULL"
+            );
+            let updated = enforce(false).and_then(|()| connection.execute_batch(&update));
+            enforce(true).and(updated)?;
+        }
     }
     Ok(())
 }

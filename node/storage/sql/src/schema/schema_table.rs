@@ -56,6 +56,12 @@ pub(super) fn rewrite(connection: &Connection, entries: &[Entry]) -> Result<(), 
             })
             .map_err(store_error)?;
     }
+    reload(connection)
+}
+
+/// Makes all connections read the schema and the statistics again.
+pub(crate) fn reload(connection: &Connection) -> Result<(), SqlError> {
+    let _writable = Writable::new(connection)?;
     let version: i64 = connection
         .pragma_query_value(None, "schema_version", |row| row.get(0))
         .map_err(store_error)?;

@@ -16,6 +16,9 @@ use crate::{
     Catalog, Column, Constraint, ConstraintKind, Context, Index, PgType, Relation, SqlError,
 };
 
+/// Starts the name of the placeholder of a dropped column.
+pub(super) const DROPPED_PREFIX: &str = "_rung_dropped_";
+
 /// How the rows of a table lie in the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Layout {
@@ -76,7 +79,8 @@ pub(super) fn layout(relation: &Relation) -> Layout {
     let is_short = |column: &Column| {
         storage(&column.data_type.base).0 == "INTEGER" || key.columns.contains(&column.name)
     };
-    if relation.columns.len() <= 8 && relation.columns.iter().all(is_short) {
+    let has_short_rows = relation.columns.len() <= 8 && relation.columns.iter().all(is_short);
+    if relation.row_format.is_keyed.unwrap_or(has_short_rows) {
         return Layout::Keyed(key.columns.clone());
     }
     Layout::Hidden
@@ -94,6 +98,11 @@ pub(super) fn table(
     let mut parts = Vec::with_capacity(relation.columns.len() + relation.constraints.len());
     for column in &relation.columns {
         parts.push(self::column(column, &layout, relation, catalog, context)?);
+    }
+    for number in relation.row_format.dropped.iter().rev() {
+        // As a generated column, it loses its old value with the row's next update.
+        let place = relation.columns.partition_point(|column| column.number < *number);
+        parts.insert(place, format!("{DROPPED_PREFIX}{number} ANY AS (NULL) STORED"));
     }
     for constraint in &relation.constraints {
         match &constraint.kind {
@@ -136,6 +145,9 @@ fn column(
     }
     if column.not_null {
         text.push_str(" NOT NULL");
+    }
+    if let Some(literal) = relation.row_format.missing.get(&column.number) {
+        text.extend([" DEFAULT ", literal]);
     }
     if let Some(collation) = collation {
         text.push_str(" COLLATE ");

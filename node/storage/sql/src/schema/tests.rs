@@ -23,7 +23,14 @@ fn change(connection: &Connection, text: &str) -> Result<(), SqlError> {
         let context = Context::new("u", "d");
         match statement.body() {
             Body::Statement(ast) => {
-                super::execute_schema(connection, &catalog, ast, statement.extras(), &context)?;
+                super::execute_schema(
+                    connection,
+                    &catalog,
+                    ast,
+                    statement.extras(),
+                    false,
+                    &context,
+                )?;
             }
             Body::Schema(command) => {
                 super::execute_command(connection, &catalog, command, &context)?;

@@ -53,6 +53,7 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateView) -> Result<
         name,
         kind: RelationKind::View,
         next_column: columns.len() as i16 + 1,
+        row_format: Default::default(),
         columns,
         constraints: Vec::new(),
         indexes: Vec::new(),

@@ -35,9 +35,10 @@ pub(crate) fn write_catalog(
         0 => Ok(None),
         _ => super::share::meta(connection, key),
     };
+    let logical = |it: &Relation| Relation { row_format: Default::default(), ..it.clone() };
     let form = CatalogForm {
         version: catalog.version,
-        relations: catalog.relations.values().map(|relation| (**relation).clone()).collect(),
+        relations: catalog.relations.values().map(|relation| logical(relation)).collect(),
         sequences: catalog.sequences.values().map(|sequence| (**sequence).clone()).collect(),
         next_oid: meta("next_oid")?.map_or(FIRST_OID, |oid| oid as u32),
         changes: match catalog.shard {

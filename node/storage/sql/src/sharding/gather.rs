@@ -186,6 +186,7 @@ pub(super) fn catalog_of(relations: impl IntoIterator<Item = Relation>) -> Catal
 pub(super) fn without_rules(relation: &Relation, keeps_primary_key: bool) -> Relation {
     let mut plain = relation.clone();
     if plain.kind == RelationKind::Table {
+        plain.row_format = Default::default();
         plain.indexes.clear();
         plain.constraints.retain(|it| keeps_primary_key && it.kind == ConstraintKind::PrimaryKey);
         for column in &mut plain.columns {

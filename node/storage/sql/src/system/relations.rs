@@ -66,6 +66,7 @@ fn read_head(line: &'static str) -> Option<SystemRelation> {
         definition: None,
         comment: None,
         next_column: 0,
+        row_format: Default::default(),
     });
     Some(SystemRelation { schema, name, relation })
 }

@@ -15,6 +15,7 @@ mod interface;
 mod lifted;
 mod robustness;
 mod session;
+mod size;
 
 use case::Case;
 
@@ -66,4 +67,6 @@ cases! {
     subqueries_of_a_write_see_the_previous_rows "snapshots.txt";
     stored_definitions_keep_their_meaning "definitions.txt";
     regular_expressions_choose_the_match_of_postgresql "patterns.txt";
+    rows_survive_added_and_dropped_columns "columns.txt";
+    the_range_of_a_like_prefix_changes_no_result "prefixes.txt";
 }

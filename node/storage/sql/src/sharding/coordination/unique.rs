@@ -188,6 +188,7 @@ impl Executor {
             let (oid, list) = (key.oid, key.expressions.join(", "));
             plan.sql += &format!(" CASE WHEN {condition} THEN rung_capture({oid}, {list}) END");
             plan.notes_rows = true;
+            plan.generic = Default::default();
         }
         Ok(plan)
     }
