@@ -80,6 +80,10 @@ struct Noted {
 impl Noted {
     fn note(&mut self, action: Action, table: &str, rowid: i64) {
         self.calls += 1;
+        // Planner statistics conflict with no transaction.
+        if table.starts_with("sqlite_stat") {
+            return;
+        }
         if table.starts_with(OWN) {
             self.is_unknown |= table != SEQUENCES;
             return;

@@ -134,6 +134,8 @@ pub struct Limits {
     pub transaction_idle: Duration,
     /// How long an interactive transaction may take in all while others wait.
     pub transaction_time: Duration,
+    /// The same while the app's release command runs.
+    pub migration_time: Duration,
     /// How many statements one interactive transaction may execute.
     pub transaction_statements: u64,
     /// How many transactions may be executed on snapshots before they are committed.
@@ -183,6 +185,7 @@ impl Default for Limits {
             propose: Duration::from_secs(30),
             transaction_idle: Duration::from_secs(10),
             transaction_time: Duration::from_secs(60),
+            migration_time: Duration::from_secs(15 * 60),
             transaction_statements: 1_000_000,
             drafts: 128,
             draft_bytes: 8 << 20,

@@ -80,6 +80,10 @@ pub(crate) struct Core {
     pub is_cluster_upgraded: AtomicBool,
     /// See [`crate::Shard::set_expendable`].
     pub is_expendable: AtomicBool,
+    /// See [`crate::Shard::enable_hidden_columns`].
+    pub hides_columns: AtomicBool,
+    /// See [`crate::Shard::set_migrating`].
+    pub is_migrating: AtomicBool,
 }
 
 /// The file while it is worked on.
@@ -174,6 +178,8 @@ impl Core {
             sequences,
             keeps_room: AtomicBool::new(false),
             is_cluster_upgraded: AtomicBool::new(false),
+            hides_columns: AtomicBool::new(false),
+            is_migrating: AtomicBool::new(false),
             is_expendable: AtomicBool::new(false),
             config,
         })

@@ -48,6 +48,8 @@ pub(crate) struct Job {
     pub claim: Option<Arc<Claim>>,
     /// It has waited for claims of others for long enough.
     pub breaks_claims: bool,
+    /// No client waits for it, so no transaction is aborted for blocking it.
+    pub is_background: bool,
     pub kind: JobKind,
 }
 
@@ -80,6 +82,7 @@ impl Job {
             apart: false,
             claim: None,
             breaks_claims: false,
+            is_background: false,
             kind,
         };
         (job, stage)

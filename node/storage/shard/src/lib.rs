@@ -42,6 +42,7 @@ mod interactive;
 mod job;
 mod landing;
 mod machine;
+mod maintenance;
 mod outbox;
 mod payload;
 mod propose;

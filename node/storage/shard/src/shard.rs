@@ -522,7 +522,7 @@ impl Shard {
         self.0.core.is_cluster_upgraded.store(true, Ordering::Relaxed);
     }
 
-    fn check_room(&self) -> Result<(), ShardError> {
+    pub(crate) fn check_room(&self) -> Result<(), ShardError> {
         self.stop_if_damaged()?;
         if self.keeps_room() { Err(ShardError::DiskFull) } else { Ok(()) }
     }
@@ -577,7 +577,7 @@ fn open_error(core: &Core, error: OpenError) -> OpenError {
     }
 }
 
-fn unboxed<R: 'static>(result: Boxed) -> R {
+pub(crate) fn unboxed<R: 'static>(result: Boxed) -> R {
     let result: Box<dyn Any> = result;
     *result.downcast::<R>().expect("the result is of the work's own type")
 }

@@ -2,6 +2,7 @@
 //! it: statements that may take long, and its end when its client does not end it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -75,10 +76,12 @@ impl Slot {
     fn ends(&self, core: &Core, desk: &Desk) -> Vec<(Instant, ShardError)> {
         let limits = &core.config.limits;
         let mut ends = Vec::new();
-        if !desk.queue.is_empty() {
-            for (since, time) in
-                [(self.idle_since, limits.transaction_idle), (self.began, limits.transaction_time)]
-            {
+        if desk.queue.iter().any(|job| !job.is_background) {
+            let total = match core.is_migrating.load(Ordering::Relaxed) {
+                true => limits.migration_time,
+                false => limits.transaction_time,
+            };
+            for (since, time) in [(self.idle_since, limits.transaction_idle), (self.began, total)] {
                 ends.push((since + time, ShardError::TransactionTooLong(time)));
             }
         }

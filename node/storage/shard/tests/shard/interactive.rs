@@ -97,3 +97,29 @@ async fn a_primary_that_is_cut_off_loses_its_open_transaction() {
     assert_eq!(read(&shard, ReadLevel::Linearizable, COUNT).await, Ok(0));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::result_large_err)]
+async fn a_migration_has_its_own_time_limit_and_background_writes_abort_nothing() {
+    let cluster = Cluster::start_with(1, |config| {
+        (config.limits.transaction_time, config.limits.migration_time) = (SHORT, 2 * SHORT);
+    })
+    .await;
+    let (_, shard) = cluster.primary().await;
+    write(&shard, "CREATE TABLE t(x)").await.unwrap();
+    let mut transaction = begin(&shard).await;
+    let waited = shard.write_in_background(8 * SHORT, |_| Ok(())).await;
+    assert!(matches!(waited, Err(ShardError::TimedOut(_))), "{waited:?}");
+    run(&mut transaction, "DELETE FROM t").await.unwrap();
+    drop(transaction);
+    for (is_migrating, limit) in [(true, 2 * SHORT), (false, SHORT)] {
+        shard.set_migrating(is_migrating);
+        let mut transaction = begin(&shard).await;
+        write(&shard, "INSERT INTO t VALUES (1)").await.unwrap();
+        assert_eq!(
+            run(&mut transaction, "DELETE FROM t").await,
+            Err(ShardError::TransactionTooLong(limit))
+        );
+    }
+    cluster.stop().await;
+}
