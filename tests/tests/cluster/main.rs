@@ -35,6 +35,7 @@ mod db_reads;
 mod db_recover;
 mod db_replica_reads;
 mod db_scrub;
+mod db_statistics;
 mod db_tls;
 mod db_upgrade;
 mod disaster;

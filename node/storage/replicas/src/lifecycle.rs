@@ -247,6 +247,11 @@ impl Storage {
         {
             shard.enable_checksums();
         }
+        if let Some(shard) = &replica.shard
+            && self.host.control.state().format >= crate::analyzer::FORMAT
+        {
+            shard.enable_hidden_columns();
+        }
     }
 
     fn put_opened(&self, record: ReplicaRecord, opened: Result<Shard, OpenError>) {

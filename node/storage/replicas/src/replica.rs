@@ -8,9 +8,11 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use rung_consensus::GroupStatus;
 use rung_control_plane::lifecycle;
+use rung_control_plane::state::StoreKind;
 use rung_control_plane::storage::needs_replica;
 use rung_proto::Failure;
 use rung_proto::api::ArchiveSetting;
+use rung_proto::run::RunKind;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
 use rung_shard::{CopyState, Shard};
 use tokio::sync::watch;
@@ -85,6 +87,7 @@ struct OpenShard {
     /// The membership change in progress.
     step: Option<AbortHandle>,
     archiver: Option<(ArchiveSetting, Child)>,
+    analyzer: Option<Child>,
     backup: ReplicaBackup,
     _role_changes: Task<()>,
     _activity: Task<()>,
@@ -137,6 +140,7 @@ impl Actor for ReplicaActor {
             let wanted = shard_of(&self.record, &now.state);
             let rate = wanted.and_then(|it| lifecycle::copy_rate(it, &now.state, &now.view));
             open.shard.group().limit_copy_rate(rate);
+            open.maintain_sql(&self.record, &now, cx);
             open.change_members(&self.storage, &self.record, &now, cx);
             open.follow_archive_setting(&self.storage, &self.record, &now, cx);
         }
@@ -284,9 +288,32 @@ impl OpenShard {
             shard,
             step: None,
             archiver: None,
+            analyzer: None,
             backup: ReplicaBackup::default(),
             _role_changes: role_changes,
             _activity: rung_runtime::spawn(activity),
+        }
+    }
+
+    /// Applies the time limit of migrations, and runs the analyzer on an SQL database's primary.
+    fn maintain_sql(
+        &mut self,
+        record: &ReplicaRecord,
+        now: &Observed,
+        cx: &Context<ReplicaMessage>,
+    ) {
+        self.shard.set_migrating(now.state.active_runs().any(|run| {
+            run.kind == RunKind::Release && run.start.is_some() && run.app == record.database
+        }));
+        let database = now.state.database(&record.database);
+        if database.is_some_and(|it| it.kind == StoreKind::Database && !it.is_inactive())
+            && now.state.format >= crate::analyzer::FORMAT
+            && self.shard.state().borrow().is_primary()
+        {
+            self.analyzer
+                .get_or_insert_with(|| cx.child(crate::analyzer::spec(self.shard.clone())));
+        } else {
+            self.analyzer = None;
         }
     }
 

@@ -156,3 +156,20 @@ fn migrations_during_a_split_stop_neither() {
     assert_eq!(added, (rounds * (rounds + 1) / 2).to_string());
     assert_eq!(found_by_key(&mut client, "customer"), 30);
 }
+
+#[test]
+fn rows_that_predate_a_change_of_columns_move_between_shards() {
+    let sharded = Sharded::with_three_shards(&format!(
+        "{SETUP}; ALTER TABLE orders DROP note, ADD note text DEFAULT 'old';
+         ALTER TABLE orders ALTER note DROP DEFAULT"
+    ));
+    let mut client = sharded.client();
+    client.run("ALTER TABLE orders DROP total, ADD total int DEFAULT 7");
+    for key in 31..=40 {
+        client.run(&format!("INSERT INTO orders VALUES ({key})"));
+    }
+    for (condition, rows) in [("note = 'old'", 30), ("note IS NULL", 10)] {
+        let query = format!("SELECT * FROM orders WHERE total = 7 AND {condition}");
+        assert_eq!(client.query(&query).unwrap().len(), rows);
+    }
+}
