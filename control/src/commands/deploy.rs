@@ -1,5 +1,6 @@
 //! `ctl deploy`: packs a folder, uploads the bundle, and deploys it.
 
+mod backlogs;
 pub(super) mod compose;
 pub(super) mod project;
 mod variant;
@@ -72,7 +73,11 @@ async fn deploy_app(
     Box::pin(crate::unsaved::protect(screen, client, &packed.manifest, &unsaved, &mut request))
         .await?;
     let deploy = supersede::run(screen, client, &packed.manifest.name, request, &options);
-    closed_ports::warn_during(screen, client, Box::pin(deploy)).await
+    let exit = closed_ports::warn_during(screen, client, Box::pin(deploy)).await?;
+    if matches!(exit, Exit::Done) && !options.dry_run && !packed.manifest.workers.is_empty() {
+        Box::pin(backlogs::warn(screen, client, &packed.manifest.name)).await;
+    }
+    Ok(exit)
 }
 
 fn read_variables(screen: &Screen, path: &Path) -> Result<BTreeMap<String, String>, Failure> {

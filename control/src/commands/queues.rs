@@ -35,6 +35,9 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
                 |detail| {
                     let copies = databases::copies(detail.store.as_slice());
                     let queue = screen.table(&queues::one(&detail.queue, now_ms()));
+                    if detail.queue.source.is_some() {
+                        return queue;
+                    }
                     format!("{queue}\n{}", screen.table(&copies))
                 },
             );
@@ -145,6 +148,8 @@ mod tests {
             app,
             name,
             leader: None,
+            source: None,
+            unacked_unknown: false,
             ready,
             unacked,
             consumers,

@@ -16,6 +16,10 @@ fn leader(queue: &Queue) -> Cell {
     }
 }
 
+fn count(jobs: u64, is_known: bool) -> Cell {
+    if is_known { jobs.to_string().into() } else { "-".into() }
+}
+
 fn oldest(queue: &Queue) -> String {
     match queue.ready {
         0 => "-".to_owned(),
@@ -33,7 +37,7 @@ pub fn list(queues: &[Queue]) -> Table {
             queue.name.clone().into(),
             leader(queue),
             queue.ready.to_string().into(),
-            queue.unacked.to_string().into(),
+            count(queue.unacked, !queue.unacked_unknown),
             queue.consumers.to_string().into(),
             oldest(queue).into(),
         ]);
@@ -49,11 +53,11 @@ pub fn one(queue: &Queue, now_ms: u64) -> Table {
         leader(queue),
         time::ago(queue.since_ms, now_ms).into(),
         queue.ready.to_string().into(),
-        queue.unacked.to_string().into(),
+        count(queue.unacked, !queue.unacked_unknown),
         queue.consumers.to_string().into(),
         oldest(queue).into(),
-        queue.published.to_string().into(),
-        queue.finished.to_string().into(),
+        count(queue.published, queue.source.is_none()),
+        count(queue.finished, queue.source.is_none()),
     ]);
     table
 }

@@ -53,6 +53,8 @@ mod tests {
             target_wait_ms: Some(2_000),
             want: 8,
             serving: 4,
+            warning: None,
+            awaits_sample: false,
             sees: "900 jobs wait, the oldest for 1.2 s, and 4 are in hand.".to_owned(),
             why: "96 workers would begin all that waits within 2 s; 8 is as far as one step \
                   goes."

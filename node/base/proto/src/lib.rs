@@ -8,6 +8,7 @@
 //! without breaking an older reader.
 
 pub mod api;
+pub mod backlog;
 pub mod encoding;
 pub mod error;
 pub mod format;

@@ -288,6 +288,9 @@ pub struct NodeSoftState {
     /// The queues whose stores are led here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueStatus>,
+    /// The backlogs in the databases and key spaces whose primary is here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backlogs: Vec<crate::backlog::BacklogStatus>,
     /// What the load balancer here has to do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loads: Vec<AppLoad>,
@@ -396,6 +399,7 @@ impl NodeSoftState {
             format: FORMAT,
             upgrade: Default::default(),
             queues: Vec::new(),
+            backlogs: Vec::new(),
             loads: Vec::new(),
             sessions: Vec::new(),
             postgres: Vec::new(),

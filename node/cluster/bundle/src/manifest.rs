@@ -13,6 +13,7 @@ use toml::Spanned;
 use crate::text;
 use reader::Reader;
 
+mod backlog;
 mod bucket;
 mod cache;
 mod db;
@@ -240,6 +241,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.backlogs().next().is_some() => rung_proto::backlog::FORMAT,
             _ if self.project.is_some() => project::Project::FORMAT,
             _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
             _ if self.db.is_some_and(|db| db.transaction_reads) => 19,
@@ -506,6 +508,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     raw.project.map(|project| manifest.add_project(project)).transpose()?;
     manifest.check_shared_static()?;
     manifest.check_service()?;
+    manifest.check_backlogs()?;
     Ok(manifest)
 }
 

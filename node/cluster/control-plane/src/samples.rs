@@ -81,6 +81,7 @@ pub fn with_workers(mut release: ReleaseRecord, instances: Instances) -> Release
         queue: "resize".to_owned(),
         queues: Vec::new(),
         has_queue_key: true,
+        backlog: None,
         instances,
         target_wait_ms: 5_000,
         drain_timeout_ms: 600_000,

@@ -10,6 +10,7 @@
 pub mod access;
 mod addresses;
 mod backend;
+pub mod backlogs;
 pub mod bindings;
 pub mod bootstrap;
 mod bundles;

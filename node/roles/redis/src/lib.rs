@@ -6,6 +6,7 @@
 //!
 //! This crate does not decide which nodes hold replicas, or which one is the primary.
 
+mod backlog;
 mod follower;
 mod leader;
 mod link;
@@ -18,6 +19,7 @@ mod scripts;
 mod server;
 mod term;
 
+pub use backlog::BacklogError;
 pub use follower::apply_any;
 pub use link::parse_any;
 pub use replica::{Replica, ReplicaConfig};

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rung_journal::{JournalError, Limits, Writer};
+use rung_proto::backlog::{Layout, Sample};
 use rung_proto::soft::RedisStatus;
 use rung_resp::Primary;
 use rung_runtime::ChildSpec;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use tracing::Instrument;
 
 use crate::ReplicaError;
+use crate::backlog::{BacklogError, Database};
 use crate::follower::Follower;
 use crate::leader::Leader;
 use crate::term::Term;
@@ -91,6 +93,19 @@ impl Replica {
     /// It does not wait for a command that is running.
     pub fn status(&self) -> RedisStatus {
         self.0.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Counts a worker's jobs, if this replica is the primary. Blocks while a command runs.
+    pub fn backlog(
+        &self,
+        worker: &str,
+        database: u8,
+        layout: &Layout,
+        now_ms: u64,
+    ) -> Option<Result<Sample, BacklogError>> {
+        let term = self.0.term.borrow().clone()?;
+        term.primary
+            .access(|store, _| Database { store, number: database, now_ms }.measure(worker, layout))
     }
 
     pub(crate) fn limit(&self) -> usize {

@@ -102,6 +102,11 @@ impl Server {
         self.shared.runtime_of(app)
     }
 
+    /// The app's replica on this node.
+    pub fn replica(&self, app: &str) -> Option<Replica> {
+        self.shared.apps.borrow().by_name.get(app)?.replica.clone()
+    }
+
     pub fn set_apps(&self, apps: Vec<App>) {
         let user =
             |app: &App| UserRecord { name: app.name.clone(), verifier: app.verifier.clone() };

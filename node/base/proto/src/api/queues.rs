@@ -32,6 +32,12 @@ pub struct Queue {
     /// When it took over, milliseconds since 1970.
     #[serde(default)]
     pub since_ms: u64,
+    /// The role that stores a worker's `backlog`, which has no counters. Absent for AMQP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<crate::Role>,
+    /// Whether the source cannot count running jobs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unacked_unknown: bool,
 }
 
 /// A queue, and the copies of what its app's queues are stored in.

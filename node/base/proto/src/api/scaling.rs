@@ -21,6 +21,12 @@ pub struct Scaling {
     #[serde(default)]
     pub sees: String,
     pub why: String,
+    /// Why a worker cannot use its whole range.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Whether its backlog has yet to be measured.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_sample: bool,
 }
 
 impl Scaling {

@@ -54,7 +54,7 @@ fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
-fn check_query(query: &str) -> Result<(), String> {
+pub(super) fn check_query(query: &str) -> Result<(), String> {
     if query.trim().is_empty() {
         return Err("the query is empty".to_owned());
     }

@@ -215,6 +215,7 @@ impl Manifest {
                 queue: name.clone(),
                 queues: Vec::new(),
                 has_queue_key: false,
+                backlog: None,
                 instances: Instances::fixed(service.instances),
                 target_wait_ms: super::milliseconds(super::workers::DEFAULT_TARGET_WAIT),
                 drain_timeout_ms: service.stop_timeout_ms,

@@ -61,7 +61,7 @@ pub(super) enum Texts {
 }
 
 impl Texts {
-    fn all(&self) -> &[String] {
+    pub(super) fn all(&self) -> &[String] {
         match self {
             Texts::One(text) => std::slice::from_ref(text),
             Texts::Several(texts) => texts,

@@ -137,6 +137,7 @@ fn workers_are_read_with_their_defaults() {
         queue: queue.to_owned(),
         queues: Vec::new(),
         has_queue_key: queue == "thumbnails",
+        backlog: None,
         instances,
         target_wait_ms,
         drain_timeout_ms,

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rung_proto::backlog::Backlog;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
+use super::backlog::backlog;
 use super::limits::{ResourceLimits, limits};
 use super::routing::Texts;
 use super::{
@@ -50,6 +52,9 @@ pub struct Worker {
     /// Whether the manifest has the key `queue`. Older nodes neither store nor use this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_queue_key: bool,
+    /// Where its jobs are, if not in AMQP queues. It then holds the `queue` setting too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<Backlog>,
     pub instances: Instances,
     /// How long a job may wait before there should be more of them.
     pub target_wait_ms: u64,
@@ -83,6 +88,7 @@ pub(super) struct RawQueue {
 pub(super) struct RawWorker {
     command: Spanned<String>,
     queue: Option<Spanned<Texts>>,
+    backlog: Option<toml::Value>,
     instances: Option<Spanned<RawInstances>>,
     target_wait: Option<Spanned<String>>,
     drain_timeout: Option<Spanned<String>>,
@@ -102,8 +108,13 @@ impl RawWorker {
 pub(super) type RawWorkers = BTreeMap<Spanned<String>, RawWorker>;
 
 impl Reader<'_> {
-    fn worker(&self, name: &str, raw: RawWorker) -> Result<Worker, ManifestError> {
+    fn worker(&self, name: &str, mut raw: RawWorker) -> Result<Worker, ManifestError> {
         self.read(&raw.command, |command| check_command(command))?;
+        let backlog = raw.backlog.as_ref().map(|setting| {
+            backlog(setting, raw.queue.take().as_ref().map(Spanned::get_ref)).map_err(|why| {
+                ManifestError { line: None, message: format!("[worker.{name}] backlog: {why}") }
+            })
+        });
         let (queue, queues) = match &raw.queue {
             Some(queue) => self.read(queue, queue_setting)?,
             None => (name.to_owned(), Vec::new()),
@@ -120,6 +131,7 @@ impl Reader<'_> {
             queue,
             queues,
             has_queue_key: raw.queue.is_some(),
+            backlog: backlog.transpose()?,
             instances,
             target_wait_ms,
             drain_timeout_ms: self.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,

@@ -2,8 +2,8 @@
 //! processes of an app.
 //!
 //! [`decide`] is a pure function of what is seen and of a short [`Memory`]. How many
-//! processes the load needs is worked out in `jobs` for workers and in `requests` for web
-//! processes. What both share is here: how fast the number may follow.
+//! processes the load needs is worked out in `jobs` and `depth` for workers and in `requests`
+//! for web processes. What they share is here: how fast the number may follow.
 //!
 //! - Up at once, but a step at most doubles the number or adds four, and waits until the
 //!   step before has taken effect. What does not start, or fails at its work, gets no
@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use rung_bundle::Instances;
 
+mod depth;
 mod discovery;
 mod groups;
 mod jobs;
@@ -26,6 +27,7 @@ mod queues;
 mod requests;
 mod spread;
 
+pub use depth::Depth;
 pub use groups::Autoscaler;
 pub use jobs::Jobs;
 pub use requests::{Balancer, Requests, Sessions};
@@ -71,6 +73,8 @@ pub struct Seen {
 pub enum Load {
     /// Workers, with the queue that they consume from.
     Jobs(Option<Jobs>),
+    /// Workers with a backlog in Redis or SQL.
+    Depth(Option<Depth>),
     /// Web processes, with what the balancers tell.
     Requests(Option<Requests>),
 }
@@ -98,6 +102,9 @@ pub struct Memory {
     changed_ms: u64,
     complete_ms: Option<u64>,
     jobs: jobs::Work,
+    depth: depth::Trend,
+    /// Since when no node has reported a source of a worker's jobs.
+    unreported_ms: Option<u64>,
     requests: requests::Pace,
 }
 
@@ -127,11 +134,12 @@ pub fn decide(seen: &Seen, memory: &mut Memory) -> Decision {
     memory.look(seen, current);
     let need = match &seen.load {
         Load::Jobs(Some(jobs)) if seen.is_fresh(jobs.at_ms) => memory.jobs.need(seen, jobs),
+        Load::Depth(Some(depth)) if seen.is_fresh(depth.at_ms) => memory.depth.need(seen, depth),
         Load::Requests(Some(requests)) if seen.is_fresh(requests.at_ms) => {
             let settled = memory.has_settled(seen, requests::SETTLE_MS);
             memory.requests.need(seen, requests, settled)
         }
-        Load::Jobs(_) | Load::Requests(_) => {
+        Load::Jobs(_) | Load::Depth(_) | Load::Requests(_) => {
             // What was not seen may have been much: it counts as if all were needed.
             memory.remember(seen, current);
             let what = seen.plural();
@@ -249,14 +257,14 @@ impl Seen {
 
     fn singular(&self) -> &'static str {
         match self.load {
-            Load::Jobs(_) => "worker",
+            Load::Jobs(_) | Load::Depth(_) => "worker",
             Load::Requests(_) => "instance",
         }
     }
 
     fn plural(&self) -> &'static str {
         match self.load {
-            Load::Jobs(_) => "workers",
+            Load::Jobs(_) | Load::Depth(_) => "workers",
             Load::Requests(_) => "instances",
         }
     }
@@ -268,6 +276,7 @@ impl Seen {
     fn missing(&self) -> String {
         match self.load {
             Load::Jobs(_) => "There are no metrics for the queue.".to_owned(),
+            Load::Depth(_) => "The backlog is unknown.".to_owned(),
             Load::Requests(_) => "There are no metrics from the load balancers.".to_owned(),
         }
     }
@@ -321,7 +330,7 @@ impl Memory {
             return None;
         }
         let settle = match seen.load {
-            Load::Jobs(_) => jobs::SETTLE_MS,
+            Load::Jobs(_) | Load::Depth(_) => jobs::SETTLE_MS,
             Load::Requests(_) => requests::SETTLE_MS,
         };
         if self.has_settled(seen, settle) {

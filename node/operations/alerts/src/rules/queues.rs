@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_proto::api::AlertRule;
@@ -21,7 +22,8 @@ impl Backlogs {
         let mut verdicts = Verdicts::new();
         for alert in state.firing_alerts().filter(|alert| alert.rule == AlertRule::QueueGrowing) {
             // Replaced or removed below if the queue is reported.
-            if alert.app.as_deref().is_some_and(|app| has_broker(app, state, view)) {
+            let is_reported = |app| has_broker(app, state, view) && has_samples(app, state, view);
+            if alert.app.as_deref().is_some_and(is_reported) {
                 let reason = "the queue was deleted".to_owned();
                 verdicts.insert(alert.subject.clone(), Verdict::Clear(reason));
             }
@@ -55,9 +57,19 @@ impl Backlogs {
 fn reported<'a>(state: &State, view: &'a View) -> Vec<&'a QueueStatus> {
     let up = view.soft.iter().filter(|(node, _)| view.is_up(**node));
     let mut queues: Vec<_> = up.flat_map(|(_, soft)| &soft.queues).collect();
+    queues.extend(backlogs::queues(view).into_iter().map(|(_, _, queue)| queue));
     queues.retain(|it| !it.temporary && state.apps.get(&it.app).is_some_and(|app| !app.removing));
     queues.sort_by_key(|queue| queue.since_ms);
     queues
+}
+
+/// Whether all backlogs of the app in Redis and SQL are being measured.
+fn has_samples(app: &str, state: &State, view: &View) -> bool {
+    let manifest = state.apps.get(app).and_then(|app| app.manifest());
+    let mut declared = manifest.into_iter().flat_map(|manifest| manifest.backlogs());
+    declared.all(|(worker, _)| {
+        backlogs::report(app, worker, view).is_some_and(|(_, it)| it.error.is_none())
+    })
 }
 
 fn has_broker(app: &str, state: &State, view: &View) -> bool {

@@ -103,7 +103,7 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
             PATIENCE.as_secs()
         )
     };
-    let client = match timeout_at(until, connect(role, app)).await {
+    let client = match timeout_at(until, connect(role, app, PATIENCE)).await {
         Ok(connected) => connected,
         Err(_) => Err(late()),
     };
@@ -128,7 +128,11 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
 }
 
 /// A session like those of the app that only read. It ends when its task is dropped.
-async fn connect(role: &DbRole, app: &str) -> Result<(Client, Task<()>), String> {
+pub async fn connect(
+    role: &DbRole,
+    app: &str,
+    statement_timeout: Duration,
+) -> Result<(Client, Task<()>), String> {
     let password =
         role.host.password(Role::Db, app).await.map_err(|failure: Failure| failure.what)?;
     let address = role.host.offers.client_ports.address(Role::Db).await.map_err(|it| it.what)?;
@@ -139,7 +143,7 @@ async fn connect(role: &DbRole, app: &str) -> Result<(Client, Task<()>), String>
     // The next query reports a failed connection.
     let connection = rung_runtime::spawn(async move { drop(connection.await) });
     // What nobody waits for any more should not go on.
-    let limit = format!("SET statement_timeout = {}", PATIENCE.as_millis());
+    let limit = format!("SET statement_timeout = {}", statement_timeout.as_millis());
     client.simple_query(&limit).await.map_err(|error| described(&error))?;
     Ok((client, connection))
 }

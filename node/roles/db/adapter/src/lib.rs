@@ -3,6 +3,7 @@
 //! care of `rung_storage` and `rung_postgres_replicas`.
 
 mod app_metrics;
+mod backlog;
 mod certificate;
 mod dumps;
 mod metrics;
@@ -144,7 +145,8 @@ impl NodeRole for DbRole {
         ];
         let usage = usage::spec(&self.storage, Arc::<Self>::clone(&self));
         let metrics = app_metrics::spec(&self).never_give_up();
-        actors.map(|actor| actor.role(Role::Db)).into_iter().chain([metrics, usage]).collect()
+        let observers = [metrics, usage, backlog::spec(&self)];
+        actors.map(|actor| actor.role(Role::Db)).into_iter().chain(observers).collect()
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {

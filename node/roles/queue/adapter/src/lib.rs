@@ -124,6 +124,6 @@ impl NodeRole for QueueRole {
         if let Some(server) = self.port.server() {
             metrics::clients(&server, out);
         }
-        metrics::queues(&self.brokers, out);
+        metrics::queues(&self.brokers, &self.host, out);
     }
 }

@@ -2,6 +2,10 @@
 
 use rung_admin::prometheus::{counter, gauge};
 use rung_amqp::Server;
+use rung_control_plane::queries::backlogs;
+use rung_host::Host;
+use rung_proto::backlog::Sample;
+use rung_proto::soft::QueueStatus;
 use rung_queue::QueueFigures;
 
 use crate::brokers::Brokers;
@@ -27,14 +31,25 @@ pub fn clients(server: &Server, out: &mut String) {
         .count(&[], done.relinked);
 }
 
-/// How the queues are that are led here.
-pub fn queues(brokers: &Brokers, out: &mut String) {
+/// The queues that are led here, and the backlogs that are measured here.
+pub fn queues(brokers: &Brokers, host: &Host, out: &mut String) {
     type Figure = fn(&QueueFigures) -> u64;
-    let gauges: [(&str, &str, Figure); 4] = [
-        ("rung_queue_ready", "Jobs waiting for a consumer.", |it| it.ready),
-        ("rung_queue_unacked", "Jobs delivered but not yet acknowledged.", |it| it.unacked),
-        ("rung_queue_delayed", "Delayed jobs that are not yet due.", |it| it.delayed),
-        ("rung_queue_consumers", "Consumers of the queue.", |it| it.consumers),
+    type Sampled = fn(&Sample, &QueueStatus) -> Option<u64>;
+    let gauges: [(&str, &str, Figure, Sampled); 4] = [
+        ("rung_queue_ready", "Jobs waiting for a consumer.", |it| it.ready, |_, it| Some(it.ready)),
+        (
+            "rung_queue_unacked",
+            "Jobs delivered but not yet acknowledged.",
+            |it| it.unacked,
+            |sample, it| sample.counts_running.then_some(it.unacked),
+        ),
+        ("rung_queue_delayed", "Delayed jobs that are not yet due.", |it| it.delayed, |_, _| None),
+        (
+            "rung_queue_consumers",
+            "Consumers of the queue.",
+            |it| it.consumers,
+            |_, it| Some(it.consumers.into()),
+        ),
     ];
     let counters: [(&str, &str, Figure); 2] = [
         ("rung_queue_published_total", "Jobs published since this node became the leader.", |it| {
@@ -52,8 +67,16 @@ pub fn queues(brokers: &Brokers, out: &mut String) {
         };
         led.iter().flat_map(of_app)
     };
-    for (name, help, figure) in gauges {
-        let family = gauge(out, name, help);
+    let view = host.view();
+    let mut measured = backlogs::queues(&view);
+    measured.retain(|(node, ..)| *node == host.id);
+    for (name, help, figure, sampled) in gauges {
+        let mut family = gauge(out, name, help);
+        for (_, status, queue) in &measured {
+            if let Some(value) = sampled(&status.sample, queue) {
+                family = family.count(&[("app", &queue.app), ("queue", &queue.name)], value);
+            }
+        }
         all().fold(family, |family, (app, queue)| {
             family.count(&[("app", app), ("queue", &queue.name)], figure(queue))
         });
@@ -66,6 +89,9 @@ pub fn queues(brokers: &Brokers, out: &mut String) {
     }
     let oldest =
         gauge(out, "rung_queue_oldest_seconds", "Time that the first job in the queue has waited.");
+    let oldest = measured.iter().fold(oldest, |family, (_, _, queue)| {
+        family.value(&[("app", &queue.app), ("queue", &queue.name)], queue.oldest_ms as f64 / 1e3)
+    });
     all().fold(oldest, |family, (app, queue)| {
         let waited = queue.oldest_ms().unwrap_or(0) as f64 / 1e3;
         family.value(&[("app", app), ("queue", &queue.name)], waited)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
 use rung_amqp::Server;
+use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::role::{json, unknown_request};
@@ -26,6 +27,9 @@ use crate::{QueueRole, url};
 /// # Errors
 /// When it cannot be answered here, or is none.
 pub async fn answer(role: &QueueRole, request: RoleRequest) -> Result<Bytes, Failure> {
+    if let ["queues", app, queue, _, ..] = request.parts().1[..] {
+        refuse_backlog(role, app, queue)?;
+    }
     match request.parts() {
         (Verb::Get, path) => match path[..] {
             [] => json(&list(role)),
@@ -51,6 +55,16 @@ pub async fn answer(role: &QueueRole, request: RoleRequest) -> Result<Bytes, Fai
             _ => Err(unknown_request(Role::Queue, &request)),
         },
     }
+}
+
+/// Rung only counts the jobs in Redis and SQL.
+fn refuse_backlog(role: &QueueRole, app: &str, name: &str) -> Result<(), Failure> {
+    let queue = list(role).queues.into_iter().find(|it| it.app == app && it.name == name);
+    if queue.is_some_and(|queue| queue.source.is_some()) {
+        return Err(Failure::new(Code::Precondition, format!("{name} is not an AMQP queue"))
+            .next("use the tools of the app's job library"));
+    }
+    Ok(())
 }
 
 fn server(role: &QueueRole) -> Result<Arc<Server>, Failure> {
@@ -83,6 +97,11 @@ fn queues(state: &State, view: &View) -> Vec<Queue> {
         let leader = primary.filter(|node| view.is_up(*node)).map(|node| state.node_name(node));
         queues.extend(told.into_iter().map(|queue| shown(queue, leader.clone())));
     }
+    queues.extend(backlogs::queues(view).into_iter().map(|(node, status, queue)| Queue {
+        source: Some(status.role),
+        unacked_unknown: !status.sample.counts_running,
+        ..shown(queue.clone(), Some(state.node_name(node)))
+    }));
     queues
 }
 
@@ -98,6 +117,8 @@ fn shown(queue: QueueStatus, leader: Option<String>) -> Queue {
         published: queue.published,
         finished: queue.finished,
         since_ms: queue.since_ms,
+        source: None,
+        unacked_unknown: false,
     }
 }
 
@@ -110,7 +131,7 @@ fn detail(role: &QueueRole, app: &str, name: &str) -> Result<QueueDetail, Failur
     })?;
     let name = StoreKind::Queue.name_for(app);
     let mut stores = rung_storage::status::shards(StoreKind::Queue, &state, &view);
-    stores.retain(|store| store.database == name);
+    stores.retain(|store| store.database == name && queue.source.is_none());
     Ok(QueueDetail { queue, store: stores.pop() })
 }
 

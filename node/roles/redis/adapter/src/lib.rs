@@ -1,6 +1,7 @@
 //! The role `redis` on a node: the key spaces of the local replicas, the port for this node's apps,
 //! and the requests of `ctl redis`. `rung_storage` manages the stores themselves.
 
+mod backlog;
 mod keyspaces;
 mod loading;
 mod reports;
@@ -74,7 +75,8 @@ impl NodeRole for RedisRole {
     }
 
     fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
-        vec![keyspaces::spec(self).role(Role::Redis)]
+        let backlogs = backlog::spec(&self);
+        vec![keyspaces::spec(self).role(Role::Redis), backlogs]
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {

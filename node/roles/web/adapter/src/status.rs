@@ -1,5 +1,6 @@
 //! Apps and their processes, as `ctl status` shows them.
 
+use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::Scale;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
@@ -12,7 +13,10 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
     let manifest = record.manifest();
     let workers = record.workers.keys().filter(|it| !record.is_task(Some(it))).map(|worker| {
         let (instances, healthy) = instances(name, Some(worker), state, view);
-        let queues: Vec<_> = record.watched_queues(worker).into_iter().map(str::to_owned).collect();
+        let queues: Vec<_> = match backlogs::report(name, worker, view) {
+            Some((_, status)) => status.sample.queues.iter().map(|it| it.name.clone()).collect(),
+            None => record.watched_queues(worker).into_iter().map(str::to_owned).collect(),
+        };
         Workers {
             name: worker.clone(),
             queue: queues.first().cloned().unwrap_or_default(),

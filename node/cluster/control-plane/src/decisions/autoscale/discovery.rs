@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::queues::Report;
+use crate::queries::backlogs;
 use crate::queries::view::View;
 use crate::state::operation::app_subject;
 use crate::state::{AppRecord, DiscoveredQueues, InstanceRecord, State};
@@ -39,7 +40,9 @@ pub(super) fn discover(
     let (Some(release), Some(manifest)) = (app.current, app.manifest()) else {
         return Discovery::Idle;
     };
-    if state.format < 8 || app.configured_queues(worker).is_some() || is_rolling_out(app, state) {
+    let is_declared =
+        app.configured_queues(worker).is_some() || backlogs::declared(app, worker).is_some();
+    if state.format < 8 || is_declared || is_rolling_out(app, state) {
         return Discovery::Idle;
     }
     let version = (release, app.env_version);

@@ -9,9 +9,12 @@ use rung_proto::{Incarnation, NodeId, Role};
 
 use super::discovery::{Discovery, MAX_DISCOVERED_QUEUES, discover};
 use super::queues::Report;
-use super::{Balancer, Decision, Jobs, Load, Memory, Requests, Seen, Sessions, WINDOW_MS, decide};
+use super::{
+    Balancer, Decision, Depth, Jobs, Load, Memory, Requests, Seen, Sessions, WINDOW_MS, decide,
+};
 use crate::decisions::instances::is_sick;
 use crate::decisions::scheduler::processes::Layout;
+use crate::queries::backlogs::Source;
 use crate::queries::roles::candidates;
 use crate::queries::view::View;
 use crate::state::command::{Command, PlacementCommand};
@@ -22,6 +25,8 @@ use crate::state::{AppRecord, Scale, Scheduling, State};
 const LONGEST_START_MS: u64 = 600_000;
 /// Scale-in pauses while twice the maximum number of workers is retiring, but at least this many.
 const MIN_RETIRING_LIMIT: usize = 8;
+/// A source may be unreported for this long before a worker starts, so that a failover starts none.
+const REPORT_TIMEOUT_MS: u64 = 10_000;
 
 /// An app, and which of its workers; the web processes have no name.
 type Group = (String, Option<String>);
@@ -72,7 +77,15 @@ impl Autoscaler {
                     }
                     let retiring = state.processes_of(&app.name, process).filter(|it| it.retiring);
                     let (retiring, seen) = (retiring.count(), seen.clone());
-                    decide_for_worker((app, worker), &discovery, retiring, seen, &mut memory)
+                    let source = Source::of(app, worker, view);
+                    decide_for_worker(
+                        (app, worker),
+                        &source,
+                        &discovery,
+                        retiring,
+                        seen,
+                        &mut memory,
+                    )
                 }
             };
             let mut changes = Vec::new();
@@ -132,6 +145,7 @@ impl Autoscaler {
                 (String::new(), why)
             }
         };
+        let source = process.filter(|_| scale.is_some()).map(|it| (it, Source::of(app, it, view)));
         Scaling {
             app: app.name.clone(),
             process: group.1,
@@ -142,6 +156,8 @@ impl Autoscaler {
             serving: Processes::of(&app.name, process, state, view).serving,
             sees,
             why,
+            awaits_sample: matches!(source, Some((_, Source::Unreported))),
+            warning: source.and_then(|(worker, source)| source.warning(app, worker)),
         }
     }
 
@@ -168,7 +184,13 @@ impl Autoscaler {
     ) -> Seen {
         let load = match process {
             None => Load::Requests(self.requests(app, state, view)),
-            Some(name) => Load::Jobs(self.jobs(app, name, view)),
+            Some(name) => match Source::of(app, name, view) {
+                Source::Amqp | Source::Undeclared => Load::Jobs(self.jobs(app, name, view)),
+                Source::Unreported | Source::Failing(_) => Load::Depth(None),
+                Source::Measured(node, sample) => {
+                    Load::Depth(Some(Depth::of(sample, self.heard_ms(node))))
+                }
+            },
         };
         let Processes { starting, serving, failing, start_up_ms } =
             Processes::of(&app.name, process, state, view);
@@ -240,15 +262,21 @@ impl Autoscaler {
     }
 }
 
-/// Decides for a worker, taking queue discovery and unfinished scale-ins into account.
+/// Decides for a worker, taking its source, queue discovery and unfinished scale-ins into account.
 fn decide_for_worker(
     (app, worker): (&AppRecord, &str),
+    source: &Source,
     discovery: &Discovery,
     retiring: usize,
     mut seen: Seen,
     memory: &mut Memory,
 ) -> Decision {
     let min = seen.bounds.min;
+    let is_unreported = matches!(source, Source::Undeclared | Source::Unreported);
+    let unreported_ms = is_unreported.then(|| memory.unreported_ms.unwrap_or(seen.now_ms));
+    let is_recent =
+        unreported_ms.is_some_and(|since| seen.now_ms.saturating_sub(since) < REPORT_TIMEOUT_MS);
+    let limitation = source.limitation(app, worker);
     let reason_for_one = match discovery {
         Discovery::Waiting => Some("One worker runs to discover its queues.".to_owned()),
         Discovery::Full => Some(format!(
@@ -257,8 +285,19 @@ fn decide_for_worker(
         )),
         Discovery::Idle | Discovery::Found(_) => None,
     };
-    seen.bounds.min = min.max(u32::from(reason_for_one.is_some()));
+    let needs_one = reason_for_one.is_some() || (limitation.is_some() && !is_recent);
+    seen.bounds.min = min.max(u32::from(needs_one));
     let mut decision = decide(&seen, memory);
+    memory.unreported_ms = unreported_ms;
+    match (limitation, source) {
+        (Some(why), Source::Measured(..)) if min == 0 => {
+            decision.why.push_str(&format!(" One worker always runs, because {why}."));
+        }
+        (None, _) | (_, Source::Measured(..)) => {}
+        (Some(why), _) => {
+            decision.why = format!("The count is held at one or more, because {why}.")
+        }
+    }
     if let Some(why) = reason_for_one.filter(|_| min == 0 && decision.wanted == 1) {
         decision.why = why;
     }
@@ -267,10 +306,6 @@ fn decide_for_worker(
             "There are no metrics for a queue named {}; `ctl queue ls` lists the queues.",
             app.watched_queues(worker).join(" or ")
         );
-        let found_none = matches!(discovery, Discovery::Found(queues) if queues.names.is_empty());
-        if found_none && min == 0 && seen.wanted == 1 {
-            (decision.wanted, decision.why) = (0, "The worker consumed no queue.".to_owned());
-        }
     }
     // Workers that ignore SIGTERM would otherwise pile up for a day.
     let max_retiring = (seen.bounds.max as usize * 2).max(MIN_RETIRING_LIMIT);

@@ -246,7 +246,7 @@ fn active(seen: &Seen, jobs: &Jobs) -> f64 {
     }
 }
 
-fn target_ms(seen: &Seen) -> u64 {
+pub(super) fn target_ms(seen: &Seen) -> u64 {
     seen.target_wait_ms.unwrap_or(TARGET_WAIT_MS).max(1)
 }
 

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use rung_proto::NodeId;
 
 use super::simulation::Group;
-use super::simulation::queue::{Health, Queue};
+use super::simulation::queue::{Health, Metrics, Queue};
 use super::simulation::web::{App, Nature};
 use super::*;
 
@@ -124,6 +124,46 @@ fn jobs_that_grow_slow_get_more_workers_soon() {
     queue.longest_wait_ms = 0;
     queue.run(5 * MINUTE, 10.0);
     assert!(queue.longest_wait_ms <= 2_000, "a job waited {} ms", queue.longest_wait_ms);
+}
+
+fn without_counters(takes_ms: (u64, u64)) -> [Queue; 2] {
+    [Metrics::WaitingAndRunning, Metrics::Waiting].map(|metrics| {
+        let mut queue = Queue::new(Group::new("1..100", Some(5_000), 500), takes_ms);
+        queue.metrics = metrics;
+        queue.run(MINUTE, 0.0);
+        queue
+    })
+}
+
+#[test]
+fn depth_alone_follows_a_step_of_load_up_and_down() {
+    for mut queue in without_counters((500, 1_500)) {
+        queue.run(10 * MINUTE, 0.3);
+        assert_eq!(queue.group.peak().max(1), 1, "{:?}", queue.group.changes);
+        queue.run(15 * MINUTE, 20.0);
+        (queue.longest_wait_ms, queue.worker_ms) = (0, 0);
+        queue.run(60 * MINUTE, 20.0);
+        let (waited_ms, average) = (queue.longest_wait_ms, queue.worker_ms / 3_600_000);
+        assert!(waited_ms <= 5_000 && average <= 40, "{waited_ms} ms, {average} workers");
+        queue.run(35 * MINUTE, 0.0);
+        assert_eq!(queue.group.wanted, 1, "{:?}", queue.group.changes);
+    }
+}
+
+#[test]
+fn depth_alone_starts_long_jobs_soon_and_adds_no_worker_for_a_short_burst() {
+    for mut queue in without_counters((600_000, 600_000)) {
+        for (jobs, total) in [(20, 20), (1, 21)] {
+            queue.publish(jobs);
+            queue.run(30, 0.0);
+            assert_eq!((queue.held(), queue.group.wanted as usize), (total, total));
+        }
+    }
+    for mut queue in without_counters((100, 100)) {
+        queue.publish(35);
+        queue.finish(5);
+        assert_eq!(queue.group.wanted, 1, "{:?}", queue.group.changes);
+    }
 }
 
 #[test]

@@ -24,7 +24,7 @@ function appQueues(app, queues, workers = []) {
       Queue: (queue) => h("strong", queue.name),
       Leader: (queue) => queue.leader ?? badge("none", "bad"),
       "#Waiting": (queue) => format.count(queue.ready),
-      "#In progress": (queue) => format.count(queue.unacked),
+      "#In progress": (queue) => format.count(queue.unacked_unknown ? null : queue.unacked),
       "#Consumers": (queue) => queue.consumers,
       "#Oldest": (queue) => format.duration(queue.ready ? queue.oldest_ms : null),
     }),
@@ -33,7 +33,7 @@ function appQueues(app, queues, workers = []) {
 
 export function queuesPage(status) {
   return [heading("Queues", { controls: periodPicker() }), loaded(read("roles/queue"), ({ queues }) => {
-    if (!queues.length) return empty(prose("There are no queues. An app can declare them once its rung.toml has `[queue]`."));
+    if (!queues.length) return empty(prose("There are no queues. An app can declare them once its rung.toml has `[queue]`, or a worker has a `backlog`."));
     return [...new Set(queues.map((queue) => queue.app))].map((app) =>
       appQueues(app, queues.filter((queue) => queue.app === app), status.apps.find(({ name }) => name === app)?.workers));
   })];

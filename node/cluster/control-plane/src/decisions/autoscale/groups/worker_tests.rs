@@ -2,10 +2,12 @@
 
 use rung_bundle::Worker;
 use rung_proto::InstanceId;
+use rung_proto::backlog::{Backlog, BacklogStatus, Sample};
 use rung_proto::soft::{InstanceStatus, QueueStatus};
 
 use super::*;
 use crate::apply::Machine;
+use crate::queries::backlogs;
 use crate::samples::{self, Applies, cluster, release, with_workers};
 
 /// The app `shop` with the worker `resize` at 0..4, on one node that also leads its queues.
@@ -84,6 +86,46 @@ impl Shop {
         self.machine.state.apps["shop"].want(Some("resize"))
     }
 
+    fn manifest(&mut self) -> &mut rung_bundle::Manifest {
+        let app = self.machine.state.apps.get_mut("shop").unwrap();
+        &mut app.releases.get_mut(&1).unwrap().manifest
+    }
+
+    fn findings(&self) -> String {
+        backlogs::findings(&self.machine.state, &self.view)
+            .into_iter()
+            .map(|it| it.message)
+            .collect()
+    }
+
+    /// The worker has a backlog query, which reports an empty queue.
+    fn with_backlog() -> Self {
+        let mut shop = Self::new(&[]);
+        let worker = shop.manifest().workers.get_mut("resize").unwrap();
+        worker.backlog = Some(Backlog::Sql { query: String::new() });
+        let queues = vec![QueueStatus::default()];
+        shop.reports().push(BacklogStatus {
+            app: "shop".to_owned(),
+            worker: "resize".to_owned(),
+            role: Role::Db,
+            release: 1,
+            since_ms: 1,
+            sample: Sample {
+                queues,
+                counts_running: true,
+                counts_delayed: true,
+                ..Sample::default()
+            },
+            error: None,
+        });
+        assert_eq!(shop.run(20), 0);
+        shop
+    }
+
+    fn reports(&mut self) -> &mut Vec<BacklogStatus> {
+        &mut self.view.soft.get_mut(&NodeId(1)).unwrap().backlogs
+    }
+
     fn watched(&self) -> Vec<&str> {
         self.machine.state.apps["shop"].watched_queues("resize")
     }
@@ -152,12 +194,16 @@ fn each_release_runs_once_and_its_queues_wake_it_under_any_leader() {
 }
 
 #[test]
-fn a_worker_that_consumes_nothing_returns_to_zero_and_is_watched_by_its_name() {
+fn a_worker_that_consumes_nothing_stays_until_a_queue_has_its_name() {
     let mut shop = Shop::new(&[]);
     assert_eq!(shop.run(1), 1);
     let id = shop.start_worker();
-    assert_eq!(shop.run(290), 1);
-    assert_eq!(shop.run(20), 0);
+    assert_eq!(shop.run(5), 1);
+    assert_eq!(shop.findings(), "", "discovery is still running");
+    assert_eq!(shop.run(900), 1);
+    assert!(shop.findings().contains("set `backlog`"));
+    shop.queue("resize");
+    assert_eq!(shop.run(320), 0);
     shop.stop_worker(id);
     assert_eq!(shop.run(20), 0);
     shop.queue("resize").ready = 1;
@@ -257,4 +303,60 @@ fn retiring_workers_never_block_scale_out_and_do_not_pile_up() {
     assert_eq!(shop.run(400), 4);
     shop.stop_worker(retiring[0]);
     assert_eq!(shop.run(20), 0);
+}
+
+#[test]
+fn a_named_queue_that_may_be_in_redis_gets_a_worker_until_it_appears_in_the_broker() {
+    let mut shop = Shop::new(&["default"]);
+    assert_eq!(shop.run(60), 0, "the app has no other store");
+    let with_redis = rung_bundle::parse_manifest("name='a'\n[redis]\n[worker.a]\ncommand='a'");
+    shop.manifest().redis = with_redis.unwrap().redis;
+    assert_eq!(shop.run(900), 1);
+    assert!(shop.findings().contains("no AMQP queue named default"));
+    shop.queue("default");
+    assert_eq!((shop.run(320), shop.findings()), (0, String::new()));
+    shop.queues.clear();
+    assert_eq!(shop.run(5), 0, "a failover of the broker starts no worker");
+}
+
+#[test]
+fn a_worker_is_at_zero_only_while_its_backlog_rules_out_every_job() {
+    let changes: [fn(&mut BacklogStatus); 8] = [
+        |it| it.sample.queues[0].ready = 1,
+        |it| it.sample.queues[0].unacked = 1,
+        |it| it.sample.queues[0].scheduled = 500,
+        |it| it.sample.counts_running = false,
+        |it| it.sample.counts_delayed = false,
+        |it| it.sample.missing.push("rq:mial".to_owned()),
+        |it| it.error = Some("no table".to_owned()),
+        |it| it.release = 0,
+    ];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut shop = Shop::with_backlog();
+        let empty = shop.reports().clone();
+        change(&mut shop.reports()[0]);
+        assert_eq!((shop.run(11), shop.run(900)), (1, 1), "case {case}");
+        *shop.reports() = empty;
+        assert_eq!(shop.run(320), 0, "case {case}");
+    }
+}
+
+#[test]
+fn a_failing_or_unreported_backlog_holds_the_count_and_is_explained() {
+    let mut shop = Shop::with_backlog();
+    let queue = &mut shop.reports()[0].sample.queues[0];
+    (queue.ready, queue.oldest_ms) = (3, 9_000);
+    shop.run(1);
+    shop.start_worker();
+    assert_eq!(shop.run(10), 3);
+    let report = &mut shop.reports()[0];
+    (report.sample, report.error) = (Sample::default(), Some("no table".to_owned()));
+    for cause in ["no table", "no primary"] {
+        assert_eq!(shop.run(900), 3);
+        let scaling = shop.autoscaler.explain(&shop.machine.state, &shop.view).pop().unwrap();
+        for text in [scaling.why, scaling.warning.unwrap(), shop.findings()] {
+            assert!(text.contains(cause), "{text}");
+        }
+        shop.reports().clear();
+    }
 }

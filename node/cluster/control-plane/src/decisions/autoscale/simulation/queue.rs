@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use rung_proto::NodeId;
 
 use super::{Group, Process, Processes, STEP_MS, follow};
-use crate::decisions::autoscale::{Jobs, Load};
+use crate::decisions::autoscale::{Depth, Jobs, Load};
 use crate::samples::Random;
 
 /// How long a worker that died is left alone.
@@ -21,7 +21,17 @@ pub enum Health {
     Crashes,
 }
 
+/// What the autoscaler is shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Metrics {
+    Broker,
+    WaitingAndRunning,
+    Waiting,
+}
+
 pub struct Queue {
+    pub metrics: Metrics,
+    last_empty_ms: u64,
     pub group: Group,
     pub random: Random,
     /// How long a job takes: from so many to so many milliseconds.
@@ -47,6 +57,8 @@ struct Held {
 impl Queue {
     pub fn new(group: Group, takes_ms: (u64, u64)) -> Self {
         Self {
+            metrics: Metrics::Broker,
+            last_empty_ms: group.now_ms,
             group,
             random: Random(7),
             takes_ms,
@@ -137,7 +149,22 @@ impl Queue {
         let held = self.held() as u64;
         let [arrived, finished, returned] = self.counted;
         let (ready, since_ms) = (&self.ready, self.since_ms);
+        if ready.is_empty() {
+            self.last_empty_ms = now_ms;
+        }
+        let (metrics, oldest_ms) = (self.metrics, now_ms - self.last_empty_ms);
         self.group.step(processes, |at_ms| {
+            if metrics != Metrics::Broker {
+                let running = (metrics == Metrics::WaitingAndRunning).then_some(held);
+                let waiting = ready.len() as u64;
+                return Load::Depth(Some(Depth {
+                    at_ms,
+                    waiting,
+                    running,
+                    nearly_due: 0,
+                    oldest_ms,
+                }));
+            }
             Load::Jobs(Some(Jobs {
                 at_ms,
                 node: NodeId(since_ms),
