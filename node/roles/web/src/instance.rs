@@ -8,6 +8,7 @@ mod listeners;
 mod operation;
 mod probe;
 mod resources;
+mod sidekiq;
 mod spec;
 
 use std::path::PathBuf;
@@ -51,8 +52,14 @@ enum InstanceMessage {
 enum Outcome {
     Event(Event),
     Prepared(Vec<PathBuf>),
+    /// A stopping worker has not been sent SIGTERM yet.
+    StillBusy,
     Launched(Box<Running>),
-    Exited { how: String, is_clean: bool, events: LimitEvents },
+    Exited {
+        how: String,
+        is_clean: bool,
+        events: LimitEvents,
+    },
     Sampled(Option<Sample>, LimitEvents),
     Checked(Result<(), CheckError>),
 }
@@ -241,6 +248,10 @@ impl Instance {
             Outcome::Prepared(dirs) => {
                 self.layer_dirs = dirs;
                 Event::Prepared(Ok(()))
+            }
+            Outcome::StillBusy => {
+                self.terminate(false, cx).await;
+                return None;
             }
             Outcome::Launched(running) => {
                 self.watch_process(*running, cx);

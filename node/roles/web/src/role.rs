@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -101,6 +101,8 @@ pub(crate) struct Shared {
     /// How apps see their folders.
     pub means: Means,
     pub counters: Counters,
+    /// Set when the node shuts down, which leaves instances only seconds.
+    pub is_stopping: AtomicBool,
     /// Read the output of processes to its end, even if their instance is gone by then.
     pub captures: TaskSet,
     ports: Arc<Mutex<Ports>>,
@@ -226,6 +228,7 @@ impl WebRole {
         let isolator =
             rung_sched::blocking(|| Isolator::probe(&config.exec_helper, &dir, first_user, means));
         let shared = Shared {
+            is_stopping: AtomicBool::new(false),
             ports: Arc::new(Mutex::new(Ports::new(config.port_range.clone(), config.node.0))),
             logs: Logs::new(config.data_dir.join("logs")),
             volumes: crate::volume::Barriers::default(),
@@ -369,6 +372,7 @@ impl WebRole {
     /// Drains and stops every instance, and starts none any more. What still
     /// runs after `within` is killed.
     pub async fn stop(&self, within: Duration) {
+        self.shared.is_stopping.store(true, Ordering::Relaxed);
         self.desired.send_modify(Desired::close);
         let mut status = self.status();
         let mut runs = self.runs();

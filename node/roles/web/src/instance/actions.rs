@@ -41,7 +41,7 @@ impl Instance {
                 let idle = idle.map(|()| Outcome::Event(Event::Finished));
                 self.work = Some(Operation::start(cx, idle));
             }
-            Action::Terminate => self.signal(Signal::TERM).await,
+            Action::Terminate => self.terminate(true, cx).await,
             Action::Kill => self.signal(Signal::KILL).await,
         }
     }
