@@ -1,6 +1,7 @@
 //! `ctl init`: writes `rung.toml` and `.rungignore` from what a folder contains.
 
 mod asset_paths;
+mod backlogs;
 mod config;
 mod constraints;
 mod declared;
@@ -171,6 +172,7 @@ fn run_detectors(project: &Project, mut config: Config) -> Result<Config, PlanEr
         }
         storage::detect(project, &mut config);
         variables::apply(project, &mut config);
+        backlogs::detect(project, &mut config);
         routes::select_page(project, &mut config);
     }
     node_build::complete(project, &mut config);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_bundle::build::Source;
 use rung_bundle::ignore::INCLUDE_GITIGNORE;
 
+use super::backlogs::Backlog;
 use super::project::{contains, find, is_virtual_environment};
 
 #[derive(Default)]
@@ -31,6 +32,7 @@ pub struct Config {
     pub release: Option<String>,
     /// Commands by worker name.
     pub workers: BTreeMap<String, String>,
+    pub backlogs: BTreeMap<String, Backlog>,
     pub postgres: bool,
     pub bucket: bool,
     pub redis: bool,
@@ -194,7 +196,11 @@ impl Config {
                 format!("# Served by php-fpm.\n[web]\ndocument_root = {}", string(root))
             }
         }));
-        sections.extend(self.workers.iter().map(|(name, command)| worker(name, command)));
+        sections.extend(
+            self.workers
+                .iter()
+                .map(|(name, command)| worker(name, command, self.backlogs.get(name))),
+        );
         if self.postgres {
             sections.push("# Provides DATABASE_URL.\n[db]\nengine = \"postgres\"".into());
         }
@@ -253,8 +259,17 @@ impl Config {
     }
 }
 
-fn worker(name: &str, command: &str) -> String {
+fn worker(name: &str, command: &str, backlog: Option<&Backlog>) -> String {
     let mut section = format!("[worker.{name}]\ncommand = {}", string(command));
+    if let Some((library, queues)) = backlog {
+        section +=
+            "\n# With a range such as `instances = \"1..6\"`, the workers follow this backlog.";
+        section += &format!("\nbacklog = {}", string(library));
+        if !queues.is_empty() {
+            let names: Vec<_> = queues.iter().map(|queue| string(queue)).collect();
+            section += &format!("\nqueue = [{}]", names.join(", "));
+        }
+    }
     let schedulers =
         ["beat", "celerybeat", "clock", "clockwork", "cron", "scheduler", "rqscheduler"];
     let mut words = name.split('-').chain(command.split([' ', '-']));

@@ -1,6 +1,7 @@
 use std::fs;
 
 use rung_bundle::{Manifest, Strategy};
+use rung_proto::backlog::{Backlog, Layout};
 use tempfile::TempDir;
 
 use super::*;
@@ -81,6 +82,42 @@ fn an_app_with_an_s3_library_gets_a_bucket_that_honors_private_acls() {
     ] {
         let (manifest, ..) = initialized(&[file, ("Procfile", "web: serve")]);
         assert_eq!(manifest.bucket.and_then(|it| it.honor_private_acl), expected, "{file:?}");
+    }
+}
+
+#[test]
+fn a_backlog_is_declared_only_when_it_is_certain() {
+    let python = (("requirements.txt", "celery\nredis\nrq"), "tasks.py");
+    let node = (("package.json", r#"{"dependencies": {"bullmq": "5"}}"#), "work.js");
+    let ruby = (("Gemfile", "gem 'rails'\ngem 'sidekiq'"), "config/initializers/sidekiq.rb");
+    let on_redis = "app = Celery(broker=os.environ['REDIS_URL'])";
+    let bullmq = "require('bullmq'); url = process.env.REDIS_URL; new Worker('mail', run)";
+    for ((packages, path), code, command, expected) in [
+        (python, "", "rq worker -u $REDIS_URL high low -s", "rq high,low"),
+        (python, "", "rq worker", "rq default"),
+        (python, "", "rq worker -c settings", ""),
+        (python, "", "rq worker -u $OTHER_URL", ""),
+        (python, on_redis, "celery -A tasks worker -Q a,b", "celery a,b"),
+        (python, on_redis, "celery -A tasks beat", ""),
+        (python, on_redis, "celery -A worker beat", ""),
+        (python, "broker_url = os.environ['REDIS_URL'] + '/1'", "celery -A tasks worker", ""),
+        (python, "broker_url = os.environ['BROKER_URL']", "celery -A tasks worker", ""),
+        (node, bullmq, "node work.js", "bullmq mail"),
+        (node, &format!("{bullmq}; new Worker(name, run)"), "node work.js", ""),
+        (node, &format!("{bullmq}; prefix = 'a'"), "node work.js", ""),
+        (ruby, "", "bundle exec sidekiq", "sidekiq "),
+        (ruby, "", "bundle exec sidekiq -q a,2 -q b", "sidekiq a,b"),
+        (ruby, "config.redis = { url: ENV['JOBS_URL'] }", "bundle exec sidekiq", ""),
+    ] {
+        let procfile = format!("jobs: {command}");
+        let (manifest, ..) = initialized(&[packages, (path, code), ("Procfile", &procfile)]);
+        let found = match &manifest.workers["jobs"].backlog {
+            Some(Backlog::Redis { layout: Layout::Library { library, queues, .. }, .. }) => {
+                format!("{} {}", library.name(), queues.join(","))
+            }
+            _ => String::new(),
+        };
+        assert_eq!(found, expected, "{command} with {code}");
     }
 }
 
