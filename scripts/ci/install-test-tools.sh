@@ -141,6 +141,16 @@ install_clients() {
         printf '%s\n' "$wanted" >"$clients_dir/installed"
 }
 
+# For tests/backlogs. Workers run them with Debian's Python.
+install_job_libraries() {
+    local folder=$clients_dir/jobs
+    [ -d "$folder/node_modules/pg-boss" ] ||
+        npm install --silent --no-audit --no-fund --prefix "$folder" bullmq@5 pg-boss@10
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || [ -d "$folder/python" ] ||
+        "$clients_dir/python/bin/pip" --python /usr/bin/python3 install --quiet --disable-pip-version-check \
+            --target "$folder/python" 'rq==3.*' 'celery==5.*' 'redis==7.*' 'procrastinate==3.*' 'psycopg[binary]==3.3.*'
+}
+
 # Only unpacked: installing the package would also install and start Apache.
 install_mediawiki() {
     local extension missing=() scratch=$clients_dir/mediawiki-packages source
@@ -186,6 +196,7 @@ if [ "${1:-}" = compiler ]; then
 else
     install_tools
     install_clients
+    install_job_libraries
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq

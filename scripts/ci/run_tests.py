@@ -53,6 +53,7 @@ LARGE_SUITES = re.compile(r" test (copies|db|amqp)$|rung_bundle scripts")
 # Every CI run checks these promises to users, before its slice of the other cluster tests.
 PROMISES = re.compile(
     r"quick start|how-to|containers (compose|network)|released_data::|upgrades::the_latest_release_|db_reads::"
+    r"|backlog libraries"
 )
 # These need tools that only `long` installs, or take longer than the whole slice.
 ONLY_LONG = re.compile(
@@ -290,6 +291,8 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
         Job("fuzz corpus", ["scripts/ci/fuzz.sh", "replay"]),
         Job("cluster quick start", [python, "tests/quick_start.py"], ROOT, with_binaries),
         Job("cluster how-to", [python, "tests/how_to.py"], ROOT, with_binaries),
+        Job("cluster backlog libraries", [python, "tests/backlogs/main.py", "Libraries"], ROOT, with_binaries),
+        Job("cluster backlog sources", [python, "tests/backlogs/main.py", "Sources"], ROOT, with_binaries),
         Job("cluster isolation", isolation, ROOT, with_binaries),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
         *differential_jobs(python, with_binaries),
