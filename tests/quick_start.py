@@ -13,8 +13,11 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -22,16 +25,24 @@ CLIENTS = ROOT / "target/test-clients"
 TIMEOUT_SECONDS = 240
 CTRL_C = "\x03"
 PROMPT = r"<exit (\d+)>"
+SITE = "http://127.0.0.11:8080/"
 STOP = "scripts/launch.sh stop --dir .rung"
+# What is true by the time that a reader has typed a command.
+PRECONDITIONS = {
+    "ctl scale workers 0": "ctl explain workers -o json | grep 'No worker is needed'",
+    "ctl queue ls": "ctl queue ls | grep -E 'thumbnails +n. +20 '",
+}
 # For a part of a command: the output to wait for, and what the user then types.
 DIALOGS = {
     "launch.sh demo": [(r"photos runs release 1.*not optimized.*PATH=/\S+/target/demo:", "")],
     "ctl status": [(r"n5 +east +alive", "")],
     "ctl logs -f": [(r"n\d.*\n", CTRL_C)],
     " dashboard": [(r"http://\S+\s", CTRL_C)],
-    "psql ": [("accounts", "")],
-    "ctl events -w": [("n2 is down", CTRL_C)],
-    "Host: notes.test": [("<form", "")],
+    "-c '\\d'": [("accounts", "")],
+    "kill -9": [("n2 is down", CTRL_C)],
+    "ctl events -w": [("thumbnails from 0 to [2-6]", CTRL_C)],
+    "ctl move": [("operation", "")],
+    "ctl failover": [("operation", "")],
     "createsuperuser": [
         ("Username.*:", "admin\n"),
         ("Email address:", "\n"),
@@ -48,6 +59,15 @@ def commands(page):
         lines = [line.strip() for line in block.splitlines() if line.strip()]
         prompted = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
         yield from (re.sub(" +# .*", "", line) for line in prompted or lines)
+
+
+def browse(finished):
+    """Reloads the photo site, as a browser at the quick start's address does. An error is raised."""
+    browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    while not finished.wait(0.2):
+        for path in ("", "people"):
+            with browser.open(SITE + path, timeout=TIMEOUT_SECONDS) as response:
+                response.read()
 
 
 class Terminal:
@@ -101,7 +121,7 @@ class Pages(unittest.TestCase):
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="rung-")))
         # Apps run as other users.
         self.folder.chmod(0o755)
-        for name in ("scripts", "examples"):
+        for name in ("scripts", "examples", "docs"):
             shutil.copytree(ROOT / name, self.folder / name)
         (self.folder / "target/demo").mkdir(parents=True)
         for name in ("rungd", "ctl", "photos"):
@@ -111,6 +131,8 @@ class Pages(unittest.TestCase):
 
     def follow(self, steps):
         for command in steps:
+            if command in PRECONDITIONS:
+                self.terminal.run(f"until {PRECONDITIONS[command]}; do sleep 1; done")
             if command.startswith("ctl init"):
                 self.init_django_project(command)
             else:
@@ -118,8 +140,9 @@ class Pages(unittest.TestCase):
             if command.endswith("launch.sh demo"):
                 self.terminal.run("unset RUNG_BIN")
             if command.startswith("kill"):
-                self.terminal.run("curl -fsS -o /dev/null http://127.0.0.11:8080/")
-        self.terminal.run("ctl top 2>&1 | grep unreachable")
+                self.terminal.run(f"curl -fsS -o /dev/null {SITE}")
+            if command == STOP:
+                self.terminal.run("ctl top 2>&1 | grep unreachable")
 
     def init_django_project(self, command):
         """Runs `ctl init` in a new project, and makes its build work offline."""
@@ -137,9 +160,19 @@ class Pages(unittest.TestCase):
         manifest.write_text(f"{before}\n[env]\n{offline}\n{after}")
 
     def test_the_quick_start(self):
-        steps = list(commands("docs/quickstart.md"))
+        launch, *steps, stop = commands("docs/quickstart.md")
         self.assertGreater(len(steps), 10)
-        self.follow(steps)
+        self.follow([launch])
+        finished = threading.Event()
+        with ThreadPoolExecutor() as threads:
+            browser = threads.submit(browse, finished)
+            try:
+                self.follow(steps)
+            finally:
+                finished.set()
+            browser.result()
+        self.terminal.run("""psql "$(ctl db url photos)" -Atc 'SELECT count(*) FROM photos' | grep -x 20""")
+        self.follow([stop])
 
     def test_the_readme(self):
         launch, test, *steps = commands("README.md")
