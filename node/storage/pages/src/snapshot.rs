@@ -1,6 +1,7 @@
 //! Copies while serving, and hashes of what is settled.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use rusqlite::Connection;
@@ -16,6 +17,10 @@ use crate::stream::{CHUNK, END, SnapshotHeader};
 
 /// Pages that are read at once.
 const RUN: u32 = 256;
+/// One sync of a whole large file would stall the log's syncs on the same disk.
+const RUNS_PER_SYNC: usize = 8;
+/// The bytes of SQLite's header that are 2 in WAL mode, and 1 with a rollback journal.
+const JOURNAL_MODE: std::ops::Range<usize> = 18..20;
 
 /// The bytes of a consistent copy. It is read from the files themselves; see `frozen`.
 pub struct Snapshot {
@@ -159,6 +164,31 @@ impl Snapshot {
     /// What it holds.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header
+    }
+
+    /// The size of the database.
+    pub fn file_bytes(&self) -> u64 {
+        u64::from(self.header.size) * PAGE_BYTES as u64
+    }
+
+    /// Writes and syncs a standalone SQLite file.
+    ///
+    /// # Errors
+    /// The disk failed, or the snapshot was aborted.
+    pub fn write_file(self, mut file: File) -> io::Result<()> {
+        let (size, mut pages) = (self.header.size, Vec::new());
+        for (run, first) in (1..=size).step_by(RUN as usize).enumerate() {
+            pages.clear();
+            self.pages.read(first, RUN.min(size - first + 1), &mut pages)?;
+            if first == 1 {
+                pages[JOURNAL_MODE].fill(1);
+            }
+            file.write_all(&pages)?;
+            if (run + 1).is_multiple_of(RUNS_PER_SYNC) {
+                file.sync_data()?;
+            }
+        }
+        file.sync_all()
     }
 
     /// Fills the buffer with what comes next.

@@ -196,19 +196,8 @@ pub async fn export_shard(
         let why = format!("{} has no open replica of a shard", storage.host.name());
         failed("the backup was not written", why)
     })?;
-    let (target, cancel) = (path.to_owned(), Cancel::new());
-    let read = shard.read(ReadLevel::Linearizable, PATIENCE, &cancel, move |executor, turn| {
-        if !turn.may_block() {
-            turn.move_to_thread();
-            return Ok(());
-        }
-        write_backup(executor.connection(), &target)
-    });
-    match read.await {
-        Ok((Ok(()), token)) => Ok(token.to_string()),
-        Ok((Err(error), _)) => Err(failed("the backup was not written", error)),
-        Err(error) => Err(failed("the backup was not written", error)),
-    }
+    let token = shard.export(ReadLevel::Linearizable, PATIENCE, path).await;
+    token.map(|it| it.to_string()).map_err(|error| failed("the backup was not written", error))
 }
 
 /// Writes the rows of all shards as one database, each shard at a moment of its own. Gives the
@@ -250,16 +239,6 @@ async fn write_shards(
     Err(Failure::new(Code::Precondition, "the backup was not written")
         .because(JoinError::Moved)
         .next(format!("try again when `ctl shard ls {database}` shows nothing to move")))
-}
-
-/// Copies what a connection sees into a file that stands by itself.
-fn write_backup(from: &Connection, path: &Path) -> rusqlite::Result<()> {
-    let _ = std::fs::remove_file(path);
-    let mut target = Connection::open(path)?;
-    copy(from, &mut target)?;
-    // No other file belongs to it.
-    target.pragma_update(None, "journal_mode", "delete")?;
-    target.close().map_err(|(_, error)| error)
 }
 
 fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {

@@ -5,7 +5,9 @@
 //! everywhere.
 
 use std::collections::VecDeque;
+use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rung_consensus::{AppliedLog, Position};
@@ -13,7 +15,9 @@ use rung_pages::Snapshot;
 
 use crate::error::ShardError;
 use crate::payload::{self, Content};
+use crate::read::ReadLevel;
 use crate::shard::Shard;
+use crate::token::Token;
 
 /// Bytes of entries that the log keeps for an archive at most.
 const KEEP_BYTES: u64 = 128 << 20;
@@ -119,6 +123,25 @@ impl Shard {
         let taken = tokio::task::spawn_blocking(move || core.store()?.snapshot()).await;
         let taken = taken.map_err(|error| ShardError::Failed(error.to_string()))?;
         taken.map_err(|error| ShardError::Failed(error.to_string()))
+    }
+
+    /// Writes a standalone SQLite file that satisfies `level`, and returns its position. Unlike a
+    /// long read, this delays no checkpoint and therefore no writer.
+    ///
+    /// # Errors
+    /// As [`Shard::read`], or the file cannot be written.
+    pub async fn export(
+        &self,
+        level: ReadLevel,
+        deadline: Duration,
+        path: &Path,
+    ) -> Result<Token, ShardError> {
+        self.read_barrier(level, deadline).await?;
+        let (snapshot, path) = (self.snapshot().await?, path.to_owned());
+        let token = self.core().token(&snapshot.header().position);
+        let write = move || snapshot.write_file(std::fs::File::create(path)?);
+        let written = tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other);
+        written.flatten().map(|()| token).map_err(|error| ShardError::Failed(error.to_string()))
     }
 
     /// The newest time of an entry that was applied since the copy was opened, in
