@@ -117,6 +117,8 @@ impl Image {
         let next = |live: i64, own: i64| live.max(own).saturating_add(COUNTER_GAP.into());
         let (version, changes) = (next(live.version, own.version), next(live.changes, own.changes));
         let mut script = format!("UPDATE _rung_meta SET value = {version} WHERE key = 'version';");
+        // An archive includes the fence of a move to PostgreSQL.
+        script += "DELETE FROM _rung_meta WHERE key = 'has_moved';";
         if !self.others.is_empty() {
             // The shards may be seconds apart, so their reservations of serial values are void.
             script += &format!(
