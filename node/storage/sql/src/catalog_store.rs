@@ -121,15 +121,20 @@ fn read_sequence(row: &Row<'_>) -> rusqlite::Result<(String, Sequence)> {
 }
 
 /// Notes whether the rows are elsewhere from now on.
-pub(crate) fn note_moved(connection: &Connection, has_moved: bool) -> Result<(), SqlError> {
+pub(crate) fn note_moved(
+    connection: &Connection,
+    has_moved: bool,
+    operation: u64,
+) -> Result<(), SqlError> {
     let note = match has_moved {
-        true => "INSERT OR REPLACE INTO _rung_meta (key, value) VALUES ('has_moved', 1)",
-        false => "DELETE FROM _rung_meta WHERE key = 'has_moved'",
+        true => format!("REPLACE INTO _rung_meta (key, value) VALUES ('has_moved', {operation})"),
+        false => format!("DELETE FROM _rung_meta WHERE key = 'has_moved' AND value = {operation}"),
     };
     connection
         .execute_batch(&format!(
             "BEGIN IMMEDIATE; {note};
-             UPDATE _rung_meta SET value = value + 1 WHERE key = 'version'; COMMIT"
+             UPDATE _rung_meta SET value = value + 1 WHERE key = 'version' AND changes() > 0;
+             COMMIT"
         ))
         .map_err(store_error)
 }

@@ -149,6 +149,13 @@ pub struct SqlError {
 }
 
 impl SqlError {
+    pub fn moved_to_postgres() -> Self {
+        Self::new(
+            SqlState::ADMIN_SHUTDOWN,
+            "terminating connection because the database has moved to PostgreSQL; connect again",
+        )
+    }
+
     pub fn new(state: SqlState, message: impl Into<String>) -> Self {
         Self {
             state,

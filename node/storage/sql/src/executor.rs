@@ -26,12 +26,14 @@ use rusqlite::config::DbConfig;
 
 pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
+pub(crate) use copy_text::write_text as write_copy_text;
 pub(crate) use generic_plan::GenericPlan;
 pub(crate) use regex_indexes::RegexIndexes;
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};
 use crate::context::{Context, SharedContext};
+use crate::mirror::{Interruption, Tracker};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
 use crate::sharding::coordination::WriteState;
 use crate::sharding::{self, Given, Route, SLOTS, Share, route};
@@ -66,6 +68,7 @@ pub struct Executor {
     /// The share that was read last.
     pub(crate) known_share: Option<Arc<Share>>,
     pub(crate) write_state: WriteState,
+    pub(crate) tracker: Option<Arc<Tracker>>,
     written: Written,
     /// Where rows are written before they are given to the sink.
     buffer: Vec<u8>,
@@ -105,6 +108,7 @@ impl Executor {
             noted,
             known_share: None,
             write_state,
+            tracker: None,
             written: Written::default(),
             buffer: Vec::new(),
         })
@@ -389,13 +393,14 @@ impl Executor {
         }
     }
 
-    /// Whoever comes from now on is told that the rows are elsewhere, or no longer.
+    /// Makes all later statements fail because the database has moved, or removes the fence that
+    /// the same `operation` has set.
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn set_moved(&mut self, has_moved: bool) -> Result<(), SqlError> {
+    pub fn set_moved(&mut self, has_moved: bool, operation: u64) -> Result<(), SqlError> {
         self.schema_changed();
-        catalog_store::note_moved(&self.connection, has_moved)
+        catalog_store::note_moved(&self.connection, has_moved, operation)
     }
 
     /// The schema was changed by other ways than statements.
@@ -423,6 +428,10 @@ impl Executor {
                 schema::execute_command(&self.connection, &catalog, command, context)
             }
             Body::Vacuum(vacuum) => {
+                // It assigns new rowids.
+                if vacuum.full {
+                    self.stop_tracking(Interruption::Schema);
+                }
                 let is_vacuum = matches!(statement.kind(), Kind::Vacuum);
                 schema::maintain(&self.connection, &catalog, vacuum, is_vacuum)
             }
@@ -503,6 +512,7 @@ impl Executor {
 
 impl Drop for Executor {
     fn drop(&mut self) {
+        self.stop_tracking(Interruption::Primary);
         catalog_state::forget(&mut self.connection);
     }
 }
@@ -510,10 +520,7 @@ impl Drop for Executor {
 /// The client's next connection goes where the rows are.
 fn refuse_if_moved(catalog: &Catalog) -> Result<(), SqlError> {
     match catalog.has_moved {
-        true => Err(SqlError::new(
-            SqlState::ADMIN_SHUTDOWN,
-            "terminating connection because the database has moved to PostgreSQL; connect again",
-        )),
+        true => Err(SqlError::moved_to_postgres()),
         false => Ok(()),
     }
 }

@@ -21,6 +21,7 @@ mod context;
 mod error;
 mod executor;
 mod functions;
+pub mod mirror;
 mod parse;
 mod pg_type;
 mod print;

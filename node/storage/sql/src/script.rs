@@ -6,18 +6,22 @@ use std::ops::ControlFlow;
 use crate::result::{Formats, Parameters, ResultColumn, RowSink};
 use crate::schema::names::quote_if_needed as quoted;
 use crate::system::{constraint_text, index_texts, type_text};
-use crate::{Column, Context, Executor, Identity, Relation, RelationKind, Sequence, SqlError};
+use crate::{
+    Catalog, Column, Context, Executor, Identity, Relation, RelationKind, Sequence, SqlError,
+};
 
 /// Why a script was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum ScriptError {
     #[error("{0}")]
     Sql(#[from] SqlError),
+    #[error("{0}")]
+    Sqlite(#[from] rusqlite::Error),
     #[error("the script cannot be written: {0}")]
     Write(#[from] io::Error),
 }
 
-const HEAD: &str = "SET client_encoding = 'UTF8';
+pub(crate) const HEAD: &str = "SET client_encoding = 'UTF8';
 SET standard_conforming_strings = on;
 SET client_min_messages = warning;
 SET check_function_bodies = false;
@@ -30,13 +34,19 @@ impl Executor {
     /// # Errors
     /// When a table cannot be read, or the script not be written.
     pub fn write_script(&mut self, out: &mut dyn Write) -> Result<(), ScriptError> {
+        self.write_tables(out, Self::write_rows)?;
+        self.write_values_and_views(out)
+    }
+
+    /// Writes sequences, tables, their `rows`, constraints and indexes.
+    pub(crate) fn write_tables(
+        &mut self,
+        out: &mut dyn Write,
+        rows: impl Fn(&mut Self, &Relation, &mut dyn Write) -> Result<(), ScriptError>,
+    ) -> Result<(), ScriptError> {
         let catalog = self.catalog()?;
-        let mut relations: Vec<&Relation> =
-            catalog.relations.values().map(|relation| &**relation).collect();
-        // Views are younger than what they read.
-        relations.sort_by_key(|relation| relation.oid);
-        let is_table = |relation: &&&Relation| relation.kind == RelationKind::Table;
-        let tables: Vec<&Relation> = relations.iter().filter(is_table).copied().collect();
+        let mut tables = oldest_first(&catalog);
+        tables.retain(|relation| relation.kind == RelationKind::Table);
         let identities = tables.iter().flat_map(|table| &table.columns);
         let identities: Vec<&String> = identities
             .filter(|column| column.identity.is_some())
@@ -63,7 +73,7 @@ impl Executor {
             )?;
         }
         for table in &tables {
-            self.write_rows(table, out)?;
+            rows(self, table, out)?;
         }
         for sequence in catalog.sequences.values() {
             if let Some((table, column)) = &sequence.owned_by
@@ -72,10 +82,18 @@ impl Executor {
                 let (name, table) = (quoted(&sequence.name), quoted(table));
                 writeln!(out, "ALTER SEQUENCE {name} OWNED BY {table}.{};", quoted(column))?;
             }
-            self.write_value(sequence, out)?;
         }
-        write_constraints(&tables, out)?;
-        for relation in &relations {
+        Ok(write_constraints(&tables, out)?)
+    }
+
+    /// Writes the values of sequences, views and comments.
+    pub(crate) fn write_values_and_views(
+        &mut self,
+        out: &mut dyn Write,
+    ) -> Result<(), ScriptError> {
+        let catalog = self.catalog()?;
+        catalog.sequences.values().try_for_each(|sequence| self.write_value(sequence, out))?;
+        for relation in oldest_first(&catalog) {
             if let (RelationKind::View, Some(query)) = (relation.kind, &relation.definition) {
                 let columns: Vec<String> =
                     relation.columns.iter().map(|column| quoted(&column.name)).collect();
@@ -119,6 +137,13 @@ impl Executor {
         let name = quoted(&sequence.name).replace('\'', "''");
         Ok(writeln!(out, "SELECT pg_catalog.setval('{name}', {value}, {is_called});")?)
     }
+}
+
+/// Views are younger than the relations that they read.
+fn oldest_first(catalog: &Catalog) -> Vec<&Relation> {
+    let mut relations: Vec<&Relation> = catalog.relations.values().map(|it| &**it).collect();
+    relations.sort_by_key(|relation| relation.oid);
+    relations
 }
 
 /// Writes rows as they come.
@@ -256,10 +281,10 @@ COPY a (id, \"B\") FROM stdin;
 COPY c (id, a) FROM stdin;
 \\.
 ALTER SEQUENCE a_id_seq OWNED BY a.id;
-SELECT pg_catalog.setval('a_id_seq', 1, true);
-SELECT pg_catalog.setval('c_id_seq', 1, false);
 ALTER TABLE a ADD CONSTRAINT a_pkey PRIMARY KEY (id);
 ALTER TABLE c ADD CONSTRAINT c_a_fkey FOREIGN KEY (a) REFERENCES a(id);
+SELECT pg_catalog.setval('a_id_seq', 1, true);
+SELECT pg_catalog.setval('c_id_seq', 1, false);
 CREATE VIEW v (\"B\") AS
 SELECT \"B\" FROM a;";
         assert_eq!(lines, expected.lines().collect::<Vec<_>>());

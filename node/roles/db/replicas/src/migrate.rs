@@ -1,4 +1,5 @@
-//! Migrates a database from the embedded engine to PostgreSQL.
+//! Migrates a database from the embedded engine to PostgreSQL while its clients wait. `online`
+//! does it under traffic.
 
 use std::fs::File;
 use std::io::{BufWriter, Seek};
@@ -17,6 +18,8 @@ use crate::backup::{failed, local_replica, scratch_file};
 
 /// How long clients may be paused for a large database.
 const TIMEOUT: Duration = Duration::from_secs(3600);
+/// Identifies the fence, in place of an operation. Earlier releases wrote the same value.
+const FENCE: u64 = 1;
 const FAILED: &str = "the database was not migrated";
 
 /// Loads an embedded database into the PostgreSQL database `to`, and closes the source to clients,
@@ -37,6 +40,10 @@ pub async fn to_postgres(
             failure.next(format!("run `ctl shard merge {database}` until one shard remains"))
         );
     }
+    if state.inactive_store(database).is_some() {
+        let failure = Failure::new(Code::Precondition, format!("{database} is already moving"));
+        return Err(failure.next("`ctl op ls` shows that move, and `ctl op cancel` aborts it"));
+    }
     let shard = rung_storage::local_shard(&replicas.storage, database)?;
     let (member, host) = (local_replica(replicas, to)?, replicas.host.clone());
     let (is_primary, home) = (member.is_primary(), member.home);
@@ -46,12 +53,12 @@ pub async fn to_postgres(
         let began = Instant::now();
         if executor.catalog().map_err(|error| failed(FAILED, error))?.has_moved {
             // An earlier attempt was never switched to, or the source would be gone.
-            executor.set_moved(false).map_err(|error| failed(FAILED, error))?;
+            executor.set_moved(false, FENCE).map_err(|error| failed(FAILED, error))?;
         }
         let (script, bytes) = write_script(executor, script)?;
         let loading = load(&home, is_primary, &names, script);
         runtime.block_on(loading)?;
-        executor.set_moved(true).map_err(|error| failed(FAILED, error))?;
+        executor.set_moved(true, FENCE).map_err(|error| failed(FAILED, error))?;
         let paused_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         Ok(MoveDone { bytes, paused_ms })
     };

@@ -127,7 +127,7 @@ impl Records<'_> {
             (Some(value), CopyFormat::Csv) => {
                 write_csv(&mut self.buffer, value, self.command, forced, only);
             }
-            (Some(value), _) => write_text(&mut self.buffer, value, self.command),
+            (Some(value), _) => write_text(&mut self.buffer, value, self.command.delimiter),
         }
     }
 }

@@ -230,7 +230,7 @@ fn text_record(fields: &[Field], command: &CopyCommand, out: &mut Vec<u8>) {
             out.push(command.delimiter);
         }
         match field {
-            Some(value) => write_text(out, value, command),
+            Some(value) => write_text(out, value, command.delimiter),
             None => out.extend_from_slice(command.null.as_bytes()),
         }
     }

@@ -186,7 +186,7 @@ fn csv_field(
 }
 
 /// Writes a field in the text format.
-pub(super) fn write_text(out: &mut Vec<u8>, value: &[u8], command: &CopyCommand) {
+pub(crate) fn write_text(out: &mut Vec<u8>, value: &[u8], delimiter: u8) {
     for &byte in value {
         let code = match byte {
             8 => b'b',
@@ -196,7 +196,7 @@ pub(super) fn write_text(out: &mut Vec<u8>, value: &[u8], command: &CopyCommand)
             b'\t' => b't',
             11 => b'v',
             b'\\' => b'\\',
-            _ if byte == command.delimiter => byte,
+            _ if byte == delimiter => byte,
             _ => {
                 out.push(byte);
                 continue;

@@ -1,0 +1,316 @@
+//! Records the keys of the rows that a connection changes.
+//!
+//! It uses SQLite's pre-update hook, because the update hook misses `WITHOUT ROWID` tables,
+//! truncation and old keys. `rusqlite` offers that hook only with libclang as a build prerequisite.
+
+#![allow(unsafe_code)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::null_mut;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, ToSql, ffi};
+
+use super::MirrorError;
+use crate::schema::names::quote;
+use crate::{Catalog, Executor};
+
+/// The memory for the keys of one round.
+const MAX_KEY_BYTES: usize = 256 << 20;
+/// The memory that a value takes beyond its bytes.
+const VALUE_OVERHEAD: usize = 96;
+
+type Hook = unsafe extern "C" fn(
+    *mut c_void,
+    *mut ffi::sqlite3,
+    c_int,
+    *const c_char,
+    *const c_char,
+    i64,
+    i64,
+);
+type Getter = unsafe extern "C" fn(*mut ffi::sqlite3, c_int, *mut *mut ffi::sqlite3_value) -> c_int;
+
+unsafe extern "C" {
+    fn sqlite3_preupdate_hook(
+        db: *mut ffi::sqlite3,
+        hook: Option<Hook>,
+        data: *mut c_void,
+    ) -> *mut c_void;
+    fn sqlite3_preupdate_old(
+        db: *mut ffi::sqlite3,
+        column: c_int,
+        value: *mut *mut ffi::sqlite3_value,
+    ) -> c_int;
+    fn sqlite3_preupdate_new(
+        db: *mut ffi::sqlite3,
+        column: c_int,
+        value: *mut *mut ffi::sqlite3_value,
+    ) -> c_int;
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum KeyValue {
+    Null,
+    Integer(i64),
+    /// The bits of an `f64`.
+    Real(u64),
+    Text(Vec<u8>),
+    Blob(Vec<u8>),
+}
+
+impl KeyValue {
+    pub fn new(value: ValueRef<'_>) -> Self {
+        match value {
+            ValueRef::Null => Self::Null,
+            ValueRef::Integer(it) => Self::Integer(it),
+            ValueRef::Real(it) => Self::Real(it.to_bits()),
+            ValueRef::Text(it) => Self::Text(it.to_vec()),
+            ValueRef::Blob(it) => Self::Blob(it.to_vec()),
+        }
+    }
+
+    pub fn get(&self) -> ValueRef<'_> {
+        match self {
+            Self::Null => ValueRef::Null,
+            Self::Integer(it) => ValueRef::Integer(*it),
+            Self::Real(it) => ValueRef::Real(f64::from_bits(*it)),
+            Self::Text(it) => ValueRef::Text(it),
+            Self::Blob(it) => ValueRef::Blob(it),
+        }
+    }
+}
+
+impl ToSql for KeyValue {
+    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
+        Ok(ToSqlOutput::Borrowed(self.get()))
+    }
+}
+
+pub(super) type Keys = BTreeSet<Vec<KeyValue>>;
+
+/// The keys of rows that may have changed, by table. Changes that were rolled back count too.
+#[derive(Default, Debug)]
+pub struct ChangedRows {
+    pub(super) tables: BTreeMap<Arc<str>, Keys>,
+    bytes: usize,
+}
+
+impl ChangedRows {
+    pub fn count(&self) -> usize {
+        self.tables.values().map(Keys::len).sum()
+    }
+}
+
+/// A table as SQLite stores it.
+#[derive(Debug)]
+pub(super) struct Table {
+    /// The quoted columns of the primary key, or else a name of the rowid.
+    pub key: Vec<String>,
+    /// The positions of these columns. Empty for the rowid.
+    positions: Vec<c_int>,
+    /// Everything that an `INSERT` needs to reproduce a row.
+    pub columns: Vec<String>,
+}
+
+impl Table {
+    fn read(connection: &Connection, catalog: &Catalog, name: &str) -> Result<Self, MirrorError> {
+        let relation = catalog.relation(name);
+        let unsupported = || MirrorError::Unsupported(name.to_owned());
+        let mut types = relation.iter().flat_map(|it| &it.columns).map(|it| &it.data_type.base);
+        if types.any(|it| it.is_named_oid()) {
+            return Err(unsupported());
+        }
+        let (mut names, mut key, mut columns) = (Vec::new(), Vec::new(), Vec::new());
+        connection.pragma(Some("main"), "table_xinfo", name, |row| {
+            let name: String = row.get("name")?;
+            key.extend(row.get::<_, bool>("pk")?.then(|| name.clone()));
+            columns.extend((!row.get::<_, bool>("hidden")?).then(|| quote(&name)));
+            names.push(name);
+            Ok(())
+        })?;
+        if let Some(relation) = relation {
+            key = relation.primary_key().map(|it| it.columns.clone()).unwrap_or_default();
+        }
+        let position = |name: &str| names.iter().position(|it| it.eq_ignore_ascii_case(name));
+        let positions = key.iter().map(|name| c_int::try_from(position(name)?).ok());
+        let positions = positions.collect::<Option<_>>().ok_or_else(unsupported)?;
+        let mut key: Vec<String> = key.iter().map(|name| quote(name)).collect();
+        if key.is_empty() {
+            let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(|it| position(it).is_none());
+            key.push(rowid.ok_or_else(unsupported)?.to_owned());
+            columns.extend_from_slice(&key);
+        }
+        Ok(Self { key, positions, columns })
+    }
+
+    /// A condition with a parameter for each value of the key.
+    pub fn by_key(&self) -> String {
+        Vec::from_iter(self.key.iter().map(|column| format!("{column} = ?"))).join(" AND ")
+    }
+}
+
+/// Why changes are not recorded anymore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Interruption {
+    #[error("a schema change or VACUUM FULL intervened")]
+    Schema,
+    #[error("the primary changed or restarted")]
+    Primary,
+    #[error("the keys of the changed rows exceed {} MiB", MAX_KEY_BYTES >> 20)]
+    TooManyChanges,
+    #[error("it was canceled")]
+    Canceled,
+}
+
+/// The changes of one connection.
+#[derive(Debug)]
+pub struct Tracker {
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) tables: BTreeMap<Arc<str>, Table>,
+    changed: Mutex<Result<ChangedRows, Interruption>>,
+}
+
+impl Tracker {
+    fn changed(&self) -> MutexGuard<'_, Result<ChangedRows, Interruption>> {
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the recording and frees its memory.
+    pub fn stop(&self, reason: Interruption) {
+        let mut changed = self.changed();
+        *changed = Err(changed.as_ref().err().copied().unwrap_or(reason));
+    }
+
+    pub fn interruption(&self) -> Option<Interruption> {
+        self.changed().as_ref().err().copied()
+    }
+
+    /// Adds the changes since [`Executor::take_changes`], and retains them for its next call. A
+    /// snapshot that was opened in between includes an unknown part of them.
+    pub fn add_recent(&self, rows: &mut ChangedRows) -> Result<(), Interruption> {
+        let changed = self.changed();
+        for (table, keys) in &changed.as_ref().map_err(|it| *it)?.tables {
+            rows.tables.entry(Arc::clone(table)).or_default().extend(keys.iter().cloned());
+        }
+        Ok(())
+    }
+
+    fn record(&self, table: &str, rowid: i64, column: impl Fn(c_int) -> Option<KeyValue>) {
+        let mut changed = self.changed();
+        let Ok(rows) = &mut *changed else { return };
+        let found = self.tables.get_key_value(table).and_then(|(name, table)| {
+            let key = table.positions.iter().map(|it| column(*it)).collect::<Option<Vec<_>>>()?;
+            Some((name, if key.is_empty() { vec![KeyValue::Integer(rowid)] } else { key }))
+        });
+        let Some((name, key)) = found else {
+            *changed = Err(Interruption::Schema);
+            return;
+        };
+        let size = |it: &KeyValue| VALUE_OVERHEAD + it.get().as_bytes().map_or(0, <[u8]>::len);
+        let bytes: usize = key.iter().map(size).sum();
+        if rows.tables.entry(Arc::clone(name)).or_default().insert(key) {
+            rows.bytes += bytes;
+        }
+        if rows.bytes > MAX_KEY_BYTES {
+            *changed = Err(Interruption::TooManyChanges);
+        }
+    }
+}
+
+impl Executor {
+    /// Records the rows that this connection changes from now on. It stops an earlier tracker.
+    pub fn track_changes(&mut self) -> Result<Arc<Tracker>, MirrorError> {
+        self.stop_tracking(Interruption::Canceled);
+        let (catalog, connection) = (self.catalog()?, self.connection());
+        let list = "SELECT name FROM main.sqlite_schema \
+                    WHERE type = 'table' AND rootpage > 0 AND name NOT GLOB 'sqlite_*'";
+        let mut tables = BTreeMap::new();
+        for name in connection.prepare(list)?.query_map([], |row| row.get::<_, String>(0))? {
+            let name = name?;
+            tables.insert(Arc::from(&*name), Table::read(connection, &catalog, &name)?);
+        }
+        let changed = Mutex::new(Ok(ChangedRows::default()));
+        let tracker = Arc::new(Tracker { catalog, tables, changed });
+        // A `DELETE` that was compiled without the hook clears a table without calling it.
+        connection.flush_prepared_statement_cache();
+        let data = Arc::as_ptr(&tracker).cast_mut().cast();
+        // SAFETY: the connection is open, and `self.tracker` keeps `data` alive until
+        // `stop_tracking` has removed the hook.
+        unsafe { sqlite3_preupdate_hook(connection.handle(), Some(on_change), data) };
+        self.tracker = Some(Arc::clone(&tracker));
+        Ok(tracker)
+    }
+
+    pub fn stop_tracking(&mut self, reason: Interruption) {
+        let Some(tracker) = self.tracker.take() else { return };
+        // SAFETY: the connection is open.
+        unsafe { sqlite3_preupdate_hook(self.connection().handle(), None, null_mut()) };
+        tracker.stop(reason);
+    }
+
+    /// Removes and returns the recorded changes. No other transaction may be open.
+    pub fn take_changes(&mut self, tracker: &Tracker) -> Result<ChangedRows, MirrorError> {
+        if !self.tracker.as_deref().is_some_and(|own| std::ptr::eq(own, tracker)) {
+            tracker.stop(Interruption::Primary);
+        } else if self.catalog()?.version != tracker.catalog.version {
+            tracker.stop(Interruption::Schema);
+        }
+        Ok(tracker.changed().as_mut().map(std::mem::take).map_err(|it| *it)?)
+    }
+}
+
+unsafe extern "C" fn on_change(
+    data: *mut c_void,
+    db: *mut ffi::sqlite3,
+    action: c_int,
+    schema: *const c_char,
+    table: *const c_char,
+    old_rowid: i64,
+    new_rowid: i64,
+) {
+    // SAFETY: `data` is the live tracker, and SQLite passes two terminated strings.
+    let (tracker, schema, table) =
+        unsafe { (&*data.cast::<Tracker>(), CStr::from_ptr(schema), CStr::from_ptr(table)) };
+    let table = table.to_string_lossy();
+    if schema != c"main" || table.starts_with("sqlite_") {
+        return;
+    }
+    let versions: [(Getter, _, _); 2] = [
+        (sqlite3_preupdate_old, old_rowid, action != ffi::SQLITE_INSERT),
+        (sqlite3_preupdate_new, new_rowid, action != ffi::SQLITE_DELETE),
+    ];
+    for (getter, rowid, _) in versions.into_iter().filter(|(.., exists)| *exists) {
+        // SAFETY: this is the hook of `db`.
+        tracker.record(&table, rowid, |column| unsafe { read(getter, db, column) });
+    }
+}
+
+/// # Safety
+/// The pre-update hook of `db` must be running on this thread.
+unsafe fn read(getter: Getter, db: *mut ffi::sqlite3, column: c_int) -> Option<KeyValue> {
+    let mut value = null_mut();
+    // SAFETY: SQLite checks the column. The value and its bytes are valid until the hook returns.
+    unsafe {
+        if getter(db, column, &raw mut value) != ffi::SQLITE_OK {
+            return None;
+        }
+        let bytes = || {
+            let start = ffi::sqlite3_value_blob(value).cast::<u8>();
+            match usize::try_from(ffi::sqlite3_value_bytes(value)).ok()? {
+                0 => Some(Vec::new()),
+                _ if start.is_null() => None,
+                length => Some(std::slice::from_raw_parts(start, length).to_vec()),
+            }
+        };
+        Some(match ffi::sqlite3_value_type(value) {
+            ffi::SQLITE_INTEGER => KeyValue::Integer(ffi::sqlite3_value_int64(value)),
+            ffi::SQLITE_FLOAT => KeyValue::Real(ffi::sqlite3_value_double(value).to_bits()),
+            ffi::SQLITE_TEXT => KeyValue::Text(bytes()?),
+            ffi::SQLITE_BLOB => KeyValue::Blob(bytes()?),
+            _ => KeyValue::Null,
+        })
+    }
+}
