@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub mod dump;
+pub mod loader;
 pub mod moment;
 pub mod offsite;
 pub mod replayed;

@@ -19,6 +19,7 @@ mod server;
 
 pub use backup::archive::{ArchiveOptions, Archived, archive};
 pub use backup::dump::{dump, found, restore};
+pub use backup::loader::Loader;
 pub use backup::moment::{Moments, moments, replay_archive};
 pub use backup::offsite::{
     Cut, DownloadedBackup, OffsiteError, PositionProbe, SHARD_RETENTION_MARGIN_MS, ShardPoint,

@@ -36,7 +36,7 @@ const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
 const ANALYZE: &str = "RESET search_path; SET client_min_messages = error;
     DO $$ BEGIN ANALYZE; EXCEPTION WHEN OTHERS THEN NULL; END $$";
 /// What an app may have set for its sessions does not hold for a restore.
-const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
+pub(super) const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
     -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
     -c client_min_messages=warning -c default_transaction_isolation=read\\ committed";
 

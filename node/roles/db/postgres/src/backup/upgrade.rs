@@ -109,7 +109,14 @@ pub async fn check(
     if !missing.is_empty() {
         return Err(UpgradeError::MissingExtensions(missing));
     }
-    let bytes: u64 = admin.value("SELECT pg_database_size(current_database())").await?;
+    check_space(admin.value("SELECT pg_database_size(current_database())").await?, scratch)
+}
+
+/// Checks that the disk of `scratch` can hold a copy of a database of this size.
+///
+/// # Errors
+/// When it cannot.
+pub fn check_space(bytes: u64, scratch: &Home) -> Result<(), UpgradeError> {
     scratch.prepare()?;
     let needed = bytes.saturating_mul(SPACE_FACTOR).saturating_add(RESERVED_BYTES);
     match scratch.free_disk() {
@@ -239,14 +246,14 @@ impl Admin {
     }
 
     /// Notes are in the node's own database, which is replicated and which apps cannot open.
-    async fn note(&self, name: &str) -> Result<Option<String>, Problem> {
+    pub(super) async fn note(&self, name: &str) -> Result<Option<String>, Problem> {
         if self.ask("SELECT to_regclass('rung_upgrade')").await?.is_none() {
             return Ok(None);
         }
         self.ask(&format!("SELECT value FROM rung_upgrade WHERE name = '{name}'")).await
     }
 
-    async fn put_notes(&self, notes: &[(&str, &str)]) -> Result<(), Problem> {
+    pub(super) async fn put_notes(&self, notes: &[(&str, &str)]) -> Result<(), Problem> {
         let row = |(name, value): &(&str, &str)| format!("('{name}', {})", quoted(value, '\''));
         let rows: Vec<String> = notes.iter().map(row).collect();
         let put = format!(

@@ -135,7 +135,7 @@ impl Admin {
     }
 
     /// Returns when a majority of the replicas has all of this server's WAL.
-    pub(super) async fn confirm_primary(&self) -> Result<(), Problem> {
+    pub(crate) async fn confirm_primary(&self) -> Result<(), Problem> {
         let confirmed = timeout(TIMEOUT, self.settle(0)).await;
         confirmed.map_err(|_| Problem::new("no majority of the replicas confirms its commits"))?
     }
