@@ -147,6 +147,10 @@ impl Session {
         session
     }
 
+    pub fn database(&self) -> Arc<str> {
+        Arc::clone(&self.context.database)
+    }
+
     pub fn status(&self) -> Status {
         self.transaction.status()
     }

@@ -3,6 +3,7 @@
 mod connection;
 mod copy;
 mod encode;
+mod engine_switch;
 mod extended;
 mod frontend;
 mod startup;

@@ -52,7 +52,8 @@ impl Storage {
     fn look_up(&self, kind: StoreKind, state: &State, view: &View) -> Directory {
         let mut databases = HashMap::new();
         for record in state.active_stores(kind) {
-            let mut database = Database::default();
+            let mut database =
+                Database { is_paused: record.postgres.paused, ..Database::default() };
             let is_rebalancing = record.shards.len() > 1
                 && shards_told(&record.name, view).any(|it| it.misplaced > 0 || it.is_compacting);
             for (number, shard) in record.shards.iter().filter(|(_, shard)| shard.founded) {

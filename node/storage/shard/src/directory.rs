@@ -26,6 +26,8 @@ pub struct Database {
     pub slots: BTreeMap<u16, SlotSet>,
     /// Where the slots belong. During a move, they arrive there before `slots` shows it.
     pub assigned: BTreeMap<u16, SlotSet>,
+    /// Whether new transactions wait for the switch to PostgreSQL.
+    pub is_paused: bool,
 }
 
 /// Where a shard is.

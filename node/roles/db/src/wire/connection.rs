@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::encode::{self, Severity, Status};
+use super::engine_switch::EngineSwitch;
 use super::frontend::{Header, Message, Target};
 use super::parse;
 use super::startup::{self, Admitted, Started};
@@ -64,8 +65,17 @@ pub(crate) async fn serve(
         }
     };
     let shutdown = shared.shutdown.subscribe();
-    let mut connection =
-        Connection { shared, wire, session, shutdown, skipping: false, described: None };
+    let switch = EngineSwitch::new(&shared, session.database());
+    let mut connection = Connection {
+        shared,
+        wire,
+        session,
+        shutdown,
+        switch,
+        is_between_transactions: true,
+        skipping: false,
+        described: None,
+    };
     let ended = connection.run().await;
     connection.end(ended).await;
     drop(place);
@@ -77,6 +87,8 @@ pub(super) struct Connection {
     pub wire: WireStream,
     pub session: Session,
     shutdown: watch::Receiver<bool>,
+    switch: EngineSwitch,
+    is_between_transactions: bool,
     /// After an error in the extended protocol nothing is done until Sync.
     pub skipping: bool,
     /// A portal whose columns are told with its execution, which follows.
@@ -120,6 +132,9 @@ impl Connection {
         }
         let _room = self.room(header.body).await?;
         let body = self.wire.body(header).await?.freeze();
+        if std::mem::take(&mut self.is_between_transactions) {
+            self.switch.admit().await.map_err(End::Fatal)?;
+        }
         // In a box, so that a connection that waits for its client is small.
         Box::pin(self.message(header, body)).await
     }
@@ -191,6 +206,7 @@ impl Connection {
                 SqlState::ADMIN_SHUTDOWN,
                 "terminating connection due to administrator command",
             ))),
+            error = self.switch.happened() => Err(End::Fatal(error)),
             () = idle => Err(End::Fatal(SqlError::new(state, what))),
             error = self.session.locks_lost() => Err(End::Fatal(error)),
         }
@@ -348,6 +364,7 @@ impl Connection {
             encode::parameter_status(&mut self.wire.output, name, &value);
         }
         encode::ready(&mut self.wire.output, self.session.status());
+        self.is_between_transactions = matches!(self.session.status(), Status::Idle);
         Ok(self.wire.flush().await?)
     }
 

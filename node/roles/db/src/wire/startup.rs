@@ -293,12 +293,13 @@ async fn admit(
     Ok(Ok((Admitted::Embedded(Box::new(session)), place)))
 }
 
-/// A node that has just started knows users before it knows where their databases are.
+/// A node that has just started knows users before it knows where their databases are. During
+/// the switch to PostgreSQL, the engine is not known either.
 async fn wait_for_place(shared: &Shared, database: &str) {
     let (mut here, mut servers) = (shared.config.directory.clone(), shared.config.postgres.clone());
     let is_known = async {
         tokio::select! {
-            Ok(_) = here.wait_for(|all| all.databases.contains_key(database)) => {}
+            Ok(_) = here.wait_for(|all| all.databases.get(database).is_some_and(|it| !it.is_paused)) => {}
             Ok(_) = servers.wait_for(|all| all.contains_key(database)) => {}
             else => {}
         }
