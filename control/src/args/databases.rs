@@ -182,11 +182,10 @@ pub enum DbCommand {
     },
     /// Migrate a database from the embedded engine to PostgreSQL
     #[command(
-        after_help = "Reads and writes are blocked while the rows are copied, at about 10 MB/s.\n\
-        Clients then reconnect with the same URL. The connected node first becomes the\n\
-        primary, and must hold a replica of both the old and the new database. A final\n\
-        backup is taken and its path is printed. If the command is interrupted, run it\n\
-        again to resume.\n\n\
+        after_help = "The data is copied and verified while the app runs. New transactions then pause\n\
+        briefly, and clients reconnect with the same URL. Until then, a failure or\n\
+        `ctl op cancel` leaves the embedded database serving. The connected node becomes\n\
+        the primary, and stores a final backup.\n\n\
         Examples:\n  \
         ctl db move-engine photos --to postgres"
     )]
@@ -196,8 +195,11 @@ pub enum DbCommand {
         /// Target engine
         #[arg(long, value_name = "ENGINE", required = true)]
         to: Engine,
+        /// Block clients during the whole copy, for a database that changes too fast to catch up
+        #[arg(long, conflicts_with_all = ["dry_run", "if_index"])]
+        blocking: bool,
         #[command(flatten)]
-        patience: Patience,
+        options: ChangeOptions,
     },
     /// Upgrade a database to a newer major version of PostgreSQL, or roll that back
     #[command(

@@ -142,8 +142,8 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             let change = Change::RemoveDatabase { name, backup };
             return mutation::run(screen, client, change, &options).await;
         }
-        DbCommand::MoveEngine { database, to, patience } => {
-            return move_engine::run(screen, client, &database, to, patience).await;
+        DbCommand::MoveEngine { database, to, blocking, options } => {
+            return move_engine::run(screen, client, &database, to, blocking, options).await;
         }
         DbCommand::Upgrade(arguments) => return upgrade::run(screen, client, arguments).await,
         DbCommand::Shell { database, replica, arguments } => {

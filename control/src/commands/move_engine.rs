@@ -1,6 +1,8 @@
 //! `ctl db move-engine`.
 
-use rung_proto::api::{Change, Engine, MoveDone, MoveRequest, Status};
+use std::time::Duration;
+
+use rung_proto::api::{Change, DatabaseUpgrade, Engine, MoveDone, MoveRequest, Operators, Status};
 use rung_proto::{Code, Failure};
 
 use super::{archives, databases};
@@ -11,13 +13,17 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::bytes;
 use crate::wire::encode;
 
-/// Makes a database on PostgreSQL, copies the rows, and gives it the name.
+const ONLINE_FORMAT: u32 = 20;
+/// The operation's own steps time out sooner.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25 * 3600);
+
 pub async fn run(
     screen: &Screen,
     client: &Client,
     database: &str,
     to: Engine,
-    patience: Patience,
+    blocking: bool,
+    mut options: ChangeOptions,
 ) -> Result<Exit, Trouble> {
     if to != Engine::Postgres {
         let failure = Failure::new(Code::Usage, "a database can only be migrated to PostgreSQL");
@@ -37,6 +43,46 @@ pub async fn run(
         }
         Some(shard) => shard.archive.as_ref().map(|archive| &archive.dir),
     };
+    let change =
+        Change::UpgradeDatabase { database: database.to_owned(), change: DatabaseUpgrade::Engine };
+    let exit = if options.dry_run || options.if_index.is_some() {
+        mutation::run(screen, client, change, &options).await?
+    } else if blocking || has_older_nodes(screen, client).await? {
+        move_blocking(screen, client, database, &status, options.patience).await?
+    } else {
+        archives::lead_here_if_possible(screen, client, database).await?;
+        options.patience.timeout.get_or_insert(DEFAULT_TIMEOUT);
+        mutation::run(screen, client, change, &options).await?
+    };
+    if let Some(dir) = archive.filter(|_| !options.dry_run && matches!(exit, Exit::Done)) {
+        screen.note(&format!(
+            "archiving to {dir} has stopped; start a new archive in another directory with `ctl db \
+             archive {database} --to DIR`"
+        ));
+    }
+    Ok(exit)
+}
+
+/// Whether some node runs a version that has only the blocking move.
+async fn has_older_nodes(screen: &Screen, client: &Client) -> Result<bool, Failure> {
+    let format = match client.get::<Operators>("/api/v1/operators").await {
+        Err(failure) if failure.code == Code::NotFound => 0,
+        response => response?.format,
+    };
+    if format < ONLINE_FORMAT {
+        screen.note("not all nodes can move a database under traffic; clients will be blocked");
+    }
+    Ok(format < ONLINE_FORMAT)
+}
+
+/// Creates a database on PostgreSQL, copies the rows while clients wait, and gives it the name.
+async fn move_blocking(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+    status: &Status,
+    patience: Patience,
+) -> Result<Exit, Trouble> {
     let options = || ChangeOptions { dry_run: false, if_index: None, patience };
     // An existing database may be left from an interrupted move, but it may also be the user's.
     let (mut next, mut number) = (format!("{database}-next"), 1);
@@ -68,12 +114,5 @@ pub async fn run(
     let (size, seconds) = (bytes(moved.bytes), moved.paused_ms as f64 / 1e3);
     screen.note(&format!("copied {size}; clients were blocked for {seconds:.1} s"));
     let replace = Change::ReplaceDatabase { name: database.to_owned(), by: next };
-    let exit = mutation::run(screen, client, replace, &options()).await?;
-    if let Some(dir) = archive {
-        screen.note(&format!(
-            "archiving to {dir} has stopped; start a new archive in another directory with `ctl db \
-             archive {database} --to DIR`"
-        ));
-    }
-    Ok(exit)
+    mutation::run(screen, client, replace, &options()).await
 }

@@ -24,6 +24,7 @@ mod database_upgrade;
 mod databases;
 mod deploy;
 mod edges;
+mod engine_move;
 pub mod generation;
 mod geo;
 mod grow;

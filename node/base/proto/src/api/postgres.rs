@@ -25,6 +25,8 @@ pub enum DatabaseUpgrade {
     },
     /// Deletes the retained version now.
     Finish,
+    /// Moves an embedded database to PostgreSQL under traffic. Since format 20.
+    Engine,
 }
 
 /// The language codes of ISO 639-1. ICU accepts any name and silently uses its root collation

@@ -3,7 +3,7 @@
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::state::database_upgrades::{UpgradeCommand, inactive_name};
+use crate::state::database_upgrades::{UpgradeCommand, inactive_name, move_target};
 use crate::state::words::utc;
 use crate::state::{DatabaseRecord, PostgresRecord, StoreKind, Update};
 
@@ -27,14 +27,41 @@ impl Attempt<'_> {
             UpgradeCommand::Switch { from, major, keep_ms } => {
                 self.switch(active, from, major, keep_ms)?;
             }
-            UpgradeCommand::Discard { major } => {
-                let name = inactive_name(&active.name, major);
-                if let Some(inactive) = self.machine.state.databases.get(&name).cloned() {
-                    self.remove_database(&inactive);
-                }
+            UpgradeCommand::Discard { major } => self.discard(&inactive_name(&active.name, major)),
+            UpgradeCommand::BeginMove => {
+                let name = move_target(&active.name);
+                self.discard(&name);
+                self.create_database(&name, &active.verifier, StoreKind::Postgres)?;
+                let replica_count = active.replica_count;
+                let target = DatabaseRecord { replica_count, ..self.postgres_store(&name)? };
+                self.put(Update::Database(name, Some(Box::new(target))));
             }
+            UpgradeCommand::CommitMove => {
+                let target = self.postgres_store(&move_target(&active.name))?;
+                self.put(Update::Database(target.name.clone(), None));
+                self.discard_staged(&active.name);
+                self.drop_groups(active);
+                let DatabaseRecord { kind, shards, next_shard, postgres, archive, .. } = target;
+                *active = DatabaseRecord {
+                    kind,
+                    shards,
+                    next_shard,
+                    postgres,
+                    archive,
+                    ..active.clone()
+                };
+                let message = format!("{} runs on PostgreSQL", active.name);
+                self.event("database-upgraded", message, None, None);
+            }
+            UpgradeCommand::AbortMove => self.discard(&move_target(&active.name)),
         }
         Ok(())
+    }
+
+    fn discard(&mut self, store: &str) {
+        if let Some(inactive) = self.machine.state.databases.get(store).cloned() {
+            self.remove_database(&inactive);
+        }
     }
 
     fn stage(&mut self, active: &DatabaseRecord, major: u32) -> Result<(), Failure> {

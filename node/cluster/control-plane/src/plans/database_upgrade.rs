@@ -19,7 +19,7 @@ use crate::state::{ShardRecord, State, StoreKind};
 /// The timeout of steps that depend on the size of the database, while clients continue.
 const LONG_STEP_MS: u64 = 6 * 3_600_000;
 /// The timeout of initializing and cloning empty servers.
-const CREATE_MS: u64 = 600_000;
+pub(super) const CREATE_MS: u64 = 600_000;
 
 pub(super) fn plan(
     name: &str,
@@ -32,7 +32,7 @@ pub(super) fn plan(
         return Err(Failure::new(Code::Usage, format!("{name} is not in use"))
             .next(format!("specify the database {}", database.owner())));
     }
-    if database.kind != StoreKind::Postgres {
+    if database.kind != StoreKind::Postgres && change != DatabaseUpgrade::Engine {
         return Err(Failure::new(Code::Precondition, format!("{name} is not on PostgreSQL"))
             .next("`ctl db move-engine` moves an embedded database to PostgreSQL"));
     }
@@ -56,6 +56,7 @@ pub(super) fn plan(
         DatabaseUpgrade::Rollback { accept_data_loss, keep_ms, max_pause_ms } => {
             planner.rollback(current()?, accept_data_loss, keep_ms, max_pause_ms)
         }
+        DatabaseUpgrade::Engine => super::engine_move::plan(database, state, view),
         DatabaseUpgrade::Finish => Ok(planner.finish()),
     }
 }
@@ -67,11 +68,11 @@ struct Planner<'a> {
     view: &'a View,
 }
 
-fn wait(name: impl Into<String>, work: UpgradeWork, budget_ms: u64) -> StepRecord {
+pub(super) fn wait(name: impl Into<String>, work: UpgradeWork, budget_ms: u64) -> StepRecord {
     StepRecord::new(name, Work::DatabaseUpgrade(work), budget_ms)
 }
 
-fn job(name: impl Into<String>, job: UpgradeJob, budget_ms: u64) -> StepRecord {
+pub(super) fn job(name: impl Into<String>, job: UpgradeJob, budget_ms: u64) -> StepRecord {
     wait(name, UpgradeWork::Job(job), budget_ms)
 }
 

@@ -23,6 +23,7 @@ const CANCELABLE: &[&str] = &[
     "restore",
     "upgrade",
     "db-upgrade",
+    "db-replace",
     "drain",
     "dc-drain",
     "node-remove",

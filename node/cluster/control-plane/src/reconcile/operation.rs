@@ -133,7 +133,10 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         Progress::Reached if matches!(step.work, Work::Watch(_)) => {
             Some(update(StepState::Done, rollout::UNWATCHED.to_owned()))
         }
-        Progress::Reached => Some(update(StepState::Done, String::new())),
+        Progress::Reached => {
+            let note = operation.upgrade_job().and_then(|(id, _)| id.note(view));
+            Some(update(StepState::Done, note.unwrap_or_default()))
+        }
         Progress::Failed(failure) => {
             let note = failure.what.clone();
             Some(StepUpdate { failure: Some(failure), ..update(StepState::Failed, note) })

@@ -221,6 +221,7 @@ impl Arguments<'_> {
             to,
             DatabaseUpgrade::Rollback { accept_data_loss, keep_ms, max_pause_ms },
             DatabaseUpgrade::Finish,
+            DatabaseUpgrade::Engine,
         ])
     }
 }

@@ -10,7 +10,7 @@ use crate::queries::databases::staging::{Replication, replication};
 use crate::queries::lifecycle::lost_members;
 use crate::queries::upgrade::{Instruction, instruction};
 use crate::state::command::DatabaseCommand;
-use crate::state::database_upgrades::UpgradeJob;
+use crate::state::database_upgrades::{MoveStep, UpgradeJob, move_target};
 use crate::state::restore::{RestoreTask, StorePoint};
 use crate::state::staging::{Staging, StagingCommand, staged_name};
 use crate::state::{NodeRecord, VolumePhase};
@@ -97,6 +97,14 @@ impl World {
                     .then_some(Ok(0))
             }
             UpgradeJob::CopyData { .. } => failed("its source is down"),
+            UpgradeJob::Move { store, step: MoveStep::Finish } => {
+                let target = state.databases.get(&move_target(store));
+                let is_copied = !self.random.chance(self.job_failures)
+                    && self.accepts_writes(&state.databases[store].shards[&0])
+                    && target
+                        .is_some_and(|it| self.write(&it.shards[&0], self.stored_writes(store)));
+                if is_copied { Some(Ok(0)) } else { failed("the last round failed") }
+            }
             UpgradeJob::VerifyUnchanged { store } => {
                 let old = state.inactive_store(store).map(|it| self.stored_writes(&it.name));
                 if old == Some(self.stored_writes(store)) {
@@ -129,7 +137,8 @@ impl World {
             (_, RestoreTask::Store(point)) => self.fill(node, point, own.is_none(), view),
             _ => Some(Ok(0)),
         };
-        let report = RestoreStatus { operation: operation.id, store: task.key(), outcome };
+        let report =
+            RestoreStatus { operation: operation.id, store: task.key(), outcome, note: None };
         self.node(node).report.restores.push(report);
     }
 

@@ -1,4 +1,4 @@
-//! The commands and steps of major version upgrades; see
+//! The commands and steps of major version upgrades and of moves to PostgreSQL; see
 //! [`crate::queries::databases::postgres::upgrade`].
 
 use rung_proto::NodeId;
@@ -10,6 +10,9 @@ use crate::state::operation::{OperationRecord, Work};
 use crate::state::{DatabaseRecord, State, StoreKind};
 
 pub const FORMAT: u32 = 12;
+pub const MOVE_FORMAT: u32 = 20;
+/// Precedes the name of an embedded database in that of its successor on PostgreSQL.
+pub const MOVE_PREFIX: &str = "move/";
 /// The kind of the operations that upgrade a database or roll an upgrade back.
 pub const OPERATION: &str = "db-upgrade";
 
@@ -39,6 +42,12 @@ pub enum UpgradeCommand {
     Discard {
         major: u32,
     },
+    /// Creates the [`move_target`] of an embedded database.
+    BeginMove,
+    /// Replaces the embedded database with it, and ends the pause.
+    CommitMove,
+    /// Removes it, if it exists.
+    AbortMove,
 }
 
 /// What a step of an upgrade waits for.
@@ -74,6 +83,27 @@ pub enum UpgradeJob {
     Unfence { store: String },
     /// Changes the shards of a database.
     Citus { store: String, job: super::citus::CitusJob },
+    /// Moves an embedded database to PostgreSQL. A repeated copy fails.
+    Move { store: String, step: MoveStep },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoveStep {
+    /// Checks the free disk space of a node.
+    Check {
+        node: NodeId,
+    },
+    /// Copies, verifies and catches up, while clients continue.
+    Copy,
+    /// Fences the embedded database, and copies its last changes.
+    Finish,
+    Unfence,
+}
+
+/// The inactive store that an embedded database moves into.
+pub fn move_target(database: &str) -> String {
+    format!("{MOVE_PREFIX}{database}")
 }
 
 /// The name of an inactive store. No database can have it, because of the slash.
@@ -101,7 +131,12 @@ impl OperationRecord {
     pub(crate) fn has_switched_database(&self) -> bool {
         let switches = |command: &Command| {
             let Command::Database { change, .. } = command else { return false };
-            matches!(change, DatabaseCommand::Upgrade(UpgradeCommand::Switch { .. }))
+            matches!(
+                change,
+                DatabaseCommand::Upgrade(
+                    UpgradeCommand::Switch { .. } | UpgradeCommand::CommitMove
+                )
+            )
         };
         let mut done = self.steps.iter().filter(|step| step.state == StepState::Done);
         done.any(|step| matches!(&step.work, Work::Apply(all) if all.iter().any(switches)))

@@ -12,7 +12,7 @@ use rung_proto::{Code, Failure, Role};
 use crate::state::command::{
     BackupCommand, Command, DatabaseCommand, PlacementCommand, SchedulerCommand,
 };
-use crate::state::database_upgrades::{self, UpgradeJob, UpgradeWork};
+use crate::state::database_upgrades::{self, UpgradeCommand, UpgradeJob, UpgradeWork};
 use crate::state::idempotency::{self, Decision};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::regions::Regions;
@@ -114,9 +114,12 @@ impl Command {
                     | DatabaseCommand::SetSlots { .. },
                 ..
             } => 5,
-            Command::Database { change: DatabaseCommand::Upgrade(_), .. } => {
-                database_upgrades::FORMAT
-            }
+            Command::Database { change: DatabaseCommand::Upgrade(change), .. } => match change {
+                UpgradeCommand::BeginMove
+                | UpgradeCommand::CommitMove
+                | UpgradeCommand::AbortMove => database_upgrades::MOVE_FORMAT,
+                _ => database_upgrades::FORMAT,
+            },
             Command::Database { change: DatabaseCommand::Citus(_), .. } => citus::FORMAT,
             Command::Database {
                 change: DatabaseCommand::Staging(staging::StagingCommand::Begin(begin)),
@@ -236,6 +239,9 @@ impl StepRecord {
             Work::Purged => 4,
             Work::DatabaseConfigured { .. } => 8,
             Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { job, .. })) => job.format(),
+            Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Move { .. })) => {
+                database_upgrades::MOVE_FORMAT
+            }
             Work::ShardReplicated { .. } => citus::FORMAT,
             Work::DatabaseUpgrade(_) => database_upgrades::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,

@@ -113,6 +113,7 @@ impl Runner {
             operation: *operation,
             store: key.clone(),
             outcome: job.outcome.clone(),
+            note: None,
         };
         let reports: Vec<RestoreStatus> = self.jobs.iter().map(report).collect();
         let soft = &self.backups.host.soft;

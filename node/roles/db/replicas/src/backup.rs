@@ -12,7 +12,7 @@ use crate::Replicas;
 use crate::member::Member;
 use crate::thread::on_own_thread;
 
-const BACKUPS: &str = "backups";
+pub(crate) const BACKUPS: &str = "backups";
 const NOT_WRITTEN: &str = "the backup was not written";
 pub(crate) const NOT_RESTORED: &str = "the database was not restored";
 

@@ -35,6 +35,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rung_control_plane::State;
+use rung_control_plane::databases::postgres::upgrade::MOVE_PREFIX;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
 use rung_db::PostgresPlaces;
 use rung_host::Host;
@@ -141,7 +142,7 @@ impl Replicas {
     }
 
     fn snapshot(&self, database: &str) -> Snapshot {
-        self.snapshots.borrow().get(database).cloned().unwrap_or_default()
+        self.snapshots.borrow().get(actor_name(database)).cloned().unwrap_or_default()
     }
 
     /// Edits a snapshot. `edit` returns whether it changed anything.
@@ -182,4 +183,9 @@ fn shards(state: &State) -> impl Iterator<Item = (&DatabaseRecord, u32, &ShardRe
 /// The name of a shard's actor, snapshot and place. No client can log in to a name with `#`.
 fn replica_name(database: &str, shard: u32) -> String {
     if shard == 0 { database.to_owned() } else { format!("{database}#{shard}") }
+}
+
+/// The target of a move runs under its future name, so that the switch restarts no server.
+fn actor_name(replica: &str) -> &str {
+    replica.strip_prefix(MOVE_PREFIX).unwrap_or(replica)
 }

@@ -17,7 +17,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::placement::{self, Action, is_current};
-use crate::{DIRECTORY, Replicas, replica, replica_name, shards, status};
+use crate::{DIRECTORY, Replicas, actor_name, replica, replica_name, shards, status};
 
 /// How soon a newly installed version of PostgreSQL is noticed.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -140,11 +140,11 @@ impl Manager {
             if retired.chain(next).chain([shard.group]).any(exists)
                 || placement::action(host, shard, None, now) != Action::Nothing
             {
-                needed.insert(replica_name(&database.name, number));
+                needed.insert(replica_name(actor_name(&database.name), number));
             }
         }
         let dropped = now.state.dropped.iter().filter(|(group, _)| now.on_disk.contains(group));
-        needed.extend(dropped.map(|(_, database)| database.clone()));
+        needed.extend(dropped.map(|(_, database)| actor_name(database).to_owned()));
         needed
     }
 }

@@ -1,6 +1,9 @@
 //! Migrates a database from the embedded engine to PostgreSQL while its clients wait. `online`
 //! does it under traffic.
 
+pub(crate) mod online;
+mod source;
+
 use std::fs::File;
 use std::io::{BufWriter, Seek};
 use std::time::{Duration, Instant};

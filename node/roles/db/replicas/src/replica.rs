@@ -19,7 +19,7 @@ use crate::manager::Observed;
 use crate::member::{Begin, Member, OpenReplica, open_group};
 use crate::placement::{Action, action};
 use crate::thread::Thread;
-use crate::{Replicas, replica_name, settings, shards, status};
+use crate::{Replicas, actor_name, replica_name, settings, shards, status};
 
 /// Longer than a server takes to escalate from a fast shutdown to SIGKILL.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -126,7 +126,9 @@ impl ReplicaActor {
         cx: &Context<ReplicaMessage>,
     ) -> Result<(), ReplicaError> {
         let current = shards(&now.state)
-            .find(|(database, number, _)| replica_name(&database.name, *number) == self.name)
+            .find(|(database, number, _)| {
+                replica_name(actor_name(&database.name), *number) == self.name
+            })
             .map(|(database, _, shard)| (database, shard));
         let recovery = current.and_then(|(_, shard)| shard.recovery.as_ref());
         let live = [current.map(|(_, shard)| shard.group), recovery.map(|it| it.group)];
@@ -189,10 +191,10 @@ impl ReplicaActor {
     /// Deletes the replicas of removed databases that had this name.
     async fn delete_dropped(&mut self, now: &Observed) -> Result<(), ReplicaError> {
         for (group, database) in &now.state.dropped {
-            if self.group == Some(*group) && self.name.split('#').next() == Some(database.as_str())
-            {
+            let database = actor_name(database);
+            if self.group == Some(*group) && self.name.split('#').next() == Some(database) {
                 self.delete(*group).await?;
-            } else if *database == self.name && self.may_have_files(*group, now) {
+            } else if database == self.name && self.may_have_files(*group, now) {
                 // The actor of another shard may still be closing it.
                 let Some(_claim) = self.replicas.claims.try_claim(*group) else { continue };
                 self.delete(*group).await?;

@@ -1,20 +1,24 @@
-//! The actor that runs this node's jobs of major version upgrades and of shard changes, and
-//! reports their outcomes.
+//! The actor that runs this node's jobs of major version upgrades, shard changes and moves to
+//! PostgreSQL, and reports their outcomes.
 //!
 //! It stores nothing. After a crash or a failover, a job starts again on its executor.
 
 pub(crate) mod job;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use rung_control_plane::databases::postgres::upgrade::{JobId, UpgradeJob};
-use rung_proto::Failure;
+use rung_proto::soft::RestoreStatus;
+use rung_proto::{Failure, OperationId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::AbortHandle;
 use tracing::Instrument;
 
 use crate::Replicas;
+use crate::migrate::online::{Move, MoveJob};
 
 /// How often the executors are determined while an upgrade waits for a job.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,7 +29,7 @@ pub fn spec(replicas: &Replicas) -> ChildSpec {
         cx.watch(replicas.host.control.watch_state(), || Message::Reconcile);
         cx.notify(Message::Reconcile);
         let poll = cx.timer(|| Message::Reconcile);
-        Runner { replicas: replicas.clone(), jobs: BTreeMap::new(), poll }
+        Runner { replicas: replicas.clone(), jobs: BTreeMap::new(), moves: BTreeMap::new(), poll }
     };
     ChildSpec::actor("postgres-upgrades", create).never_give_up()
 }
@@ -49,6 +53,7 @@ impl Drop for Job {
 struct Runner {
     replicas: Replicas,
     jobs: BTreeMap<JobId, Job>,
+    moves: BTreeMap<OperationId, Arc<Move>>,
     poll: Timer,
 }
 
@@ -62,8 +67,10 @@ impl Actor for Runner {
                 self.jobs.entry(id).and_modify(|job| job.outcome = Some(outcome));
             }
         }
-        let report =
-            |(id, job): (&JobId, &Job)| id.report(job.outcome.clone().map(|it| it.map(|()| 0)));
+        let report = |(id, job): (&JobId, &Job)| RestoreStatus {
+            note: self.moves.get(&id.operation).map(|it| it.note()).filter(|it| !it.is_empty()),
+            ..id.report(job.outcome.clone().map(|it| it.map(|()| 0)))
+        };
         let reports: Vec<_> = self.jobs.iter().map(report).collect();
         let soft = &self.replicas.host.soft;
         if soft.mine().database_upgrades != reports {
@@ -80,6 +87,10 @@ impl Runner {
         let wanted = state.operations.values().filter_map(|operation| operation.upgrade_job());
         let wanted: BTreeMap<JobId, &UpgradeJob> = wanted.collect();
         self.jobs.retain(|id, _| wanted.contains_key(id));
+        for ended in self.moves.extract_if(.., |id, _| !state.is_running(*id)) {
+            // It may delete a large file.
+            tokio::task::spawn_blocking(|| drop(ended));
+        }
         if wanted.is_empty() {
             return;
         }
@@ -91,8 +102,15 @@ impl Runner {
             match job.executor(&state, &view) {
                 Some(node) if node == host.id && !self.jobs.contains_key(&id) => {
                     let span = tracing::info_span!("db_upgrade", operation = %id.operation, ?job);
-                    let work = job::run(self.replicas.clone(), id, job.clone());
-                    let work = async move { Message::Ended(id, Box::pin(work).await) };
+                    let (replicas, operation) = (self.replicas.clone(), id.operation);
+                    let work = match job.clone() {
+                        UpgradeJob::Move { store: database, step } => {
+                            let shared = Arc::clone(self.moves.entry(operation).or_default());
+                            MoveJob { replicas, operation, database, shared }.run(step).boxed()
+                        }
+                        job => job::run(replicas, id, job).boxed(),
+                    };
+                    let work = async move { Message::Ended(id, work.await) };
                     let task = cx.pipe(work.instrument(span));
                     self.jobs.insert(id, Job { task, outcome: None });
                 }

@@ -171,6 +171,7 @@ impl World {
                 operation: operation.id,
                 store: task.key(),
                 outcome: Some(outcome),
+                note: None,
             };
             self.view.soft.get_mut(&node).unwrap().restores = vec![report];
         }
@@ -357,7 +358,7 @@ fn a_step_waits_for_every_live_run_and_ignores_dead_nodes() {
     assert_eq!(world.machine.state.releases_being_restored().count(), 1);
     let task = RestoreTask::Bundles(BTreeSet::new());
     for (node, outcome) in [(1, Some(Ok(0))), (2, None)] {
-        let report = RestoreStatus { operation: id, store: task.key(), outcome };
+        let report = RestoreStatus { operation: id, store: task.key(), outcome, note: None };
         world.view.soft.get_mut(&NodeId(node)).unwrap().restores = vec![report];
     }
     let waiting = Progress::Waiting("on n2".to_owned());

@@ -99,7 +99,9 @@ async fn attempt(
     let (database, target) = (database_of(job), replicas.home(servers.target.group));
     let token = FenceToken { operation: id.operation.0, step: id.step };
     match job {
-        UpgradeJob::Citus { .. } => Err(Problem("it is not a job of an upgrade".to_owned()).into()),
+        UpgradeJob::Citus { .. } | UpgradeJob::Move { .. } => {
+            Err(Problem("it is not a job of an upgrade".to_owned()).into())
+        }
         UpgradeJob::Fence { .. } => Ok(fence(&target, database, token).await?),
         UpgradeJob::Unfence { .. } => Ok(unfence(&target, database, token).await?),
         UpgradeJob::VerifyUnchanged { .. } => verify_unchanged(&target, database).await,

@@ -12,7 +12,7 @@ use rung_proto::{Code, Failure, GroupId, NodeId, OperationId};
 use crate::queries::lifecycle::{is_overdue, lost_nodes};
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
-use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
+use crate::state::database_upgrades::{MoveStep, UpgradeJob, UpgradeWork};
 use crate::state::operation::{OperationRecord, Work};
 use crate::state::{ShardRecord, State};
 /// Steps of a compensation are numbered from here, after every step of a plan.
@@ -28,7 +28,18 @@ pub struct JobId {
 impl JobId {
     /// The report of the job, for a node's soft state.
     pub fn report(self, outcome: Option<Result<u64, Failure>>) -> RestoreStatus {
-        RestoreStatus { operation: self.operation, store: self.step.to_string(), outcome }
+        RestoreStatus {
+            operation: self.operation,
+            store: self.step.to_string(),
+            outcome,
+            note: None,
+        }
+    }
+
+    /// The progress or the result that a node reports for the job.
+    pub(crate) fn note(self, view: &View) -> Option<String> {
+        let reports = view.soft.values().flat_map(|soft| &soft.database_upgrades);
+        reports.filter(|report| self.is_of(report)).find_map(|report| report.note.clone())
     }
 
     fn is_of(self, report: &RestoreStatus) -> bool {
@@ -45,6 +56,7 @@ impl UpgradeJob {
             | Self::Fence { store }
             | Self::CopyData { store, .. }
             | Self::VerifyUnchanged { store }
+            | Self::Move { store, .. }
             | Self::Citus { store, .. }
             | Self::Unfence { store } => store,
         }
@@ -52,7 +64,7 @@ impl UpgradeJob {
 
     /// The node that should run it.
     pub fn executor(&self, state: &State, view: &View) -> Option<NodeId> {
-        if let Self::Check { node, .. } = self {
+        if let Self::Check { node, .. } | Self::Move { step: MoveStep::Check { node }, .. } = self {
             return view.is_up(*node).then_some(*node);
         }
         view.serving_primary(group(self.store(), state)?)
@@ -131,11 +143,15 @@ fn job_progress(id: JobId, job: &UpgradeJob, state: &State, view: &View) -> Prog
     match (job.executor(state, view), job) {
         (Some(node), _) => match outcome_on(&node) {
             Some(Err(failure)) => Progress::Failed(failure.clone()),
-            _ => Progress::Waiting(format!("on {}", state.node_name(node))),
+            _ => Progress::Waiting(
+                id.note(view).unwrap_or_else(|| format!("on {}", state.node_name(node))),
+            ),
         },
-        (None, UpgradeJob::Check { node, .. }) => {
-            Progress::Waiting(format!("{} is down", state.node_name(*node)))
-        }
+        (
+            None,
+            UpgradeJob::Check { node, .. }
+            | UpgradeJob::Move { step: MoveStep::Check { node }, .. },
+        ) => Progress::Waiting(format!("{} is down", state.node_name(*node))),
         (None, _)
             if lost_nodes(job.store(), state, view).is_some_and(|it| is_overdue(&it, view)) =>
         {
