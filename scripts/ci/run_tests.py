@@ -58,8 +58,9 @@ PROMISES = re.compile(
 # These need tools that only `long` installs, or take longer than the whole slice.
 ONLY_LONG = re.compile(
     r"mediawiki::|pretix::|unleash::|db_upgrade::|redis_jobs::|django_rails_and_laravel|capacity::"
-    r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus"
+    r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus|engine move faults"
 )
+MOVE_FAULTS = ["migrate", "kill-copy", "kill-indexes", "kill-verify", "kill-catch-up", "kill-switch"]
 # These get a network namespace, because a node with containers changes the firewall.
 HAS_CONTAINERS = re.compile(r"cluster images::|a_volume_in_an_image|web test processes")
 # These ignored tests are measurements or child processes. The others belong to `long`.
@@ -283,6 +284,7 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
     isolation = [str(ROOT / "target/test-clients/python/bin/python")]
     isolation += ["scripts/bench/bench-isolation.py"]
     isolation += ["--downloads", "150", "--websockets", "100", "--requests", "10"]
+    move, with_harness = [python, "tests/engine_move.py"], with_binaries | {"PYTHONPATH": "scripts/bench"}
     others = [
         Job("cluster journey", journey, ROOT, with_binaries),
         Job("documentation", [python, "tests/documentation.py"]),
@@ -294,6 +296,8 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
         Job("cluster backlog libraries", [python, "tests/backlogs/main.py", "Libraries"], ROOT, with_binaries),
         Job("cluster backlog sources", [python, "tests/backlogs/main.py", "Sources"], ROOT, with_binaries),
         Job("cluster isolation", isolation, ROOT, with_binaries),
+        Job("cluster engine move", [*move, "cancel", "kill-pause"], ROOT, with_harness),
+        Job("cluster engine move faults", [*move, "--mib", "64", *MOVE_FAULTS], ROOT, with_harness),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
         *differential_jobs(python, with_binaries),
         *container_jobs(python, with_binaries),

@@ -362,6 +362,12 @@ const EVERYTHING: &str = r#"
         scan bytea, at timestamptz DEFAULT now(), key uuid DEFAULT gen_random_uuid(),
         PRIMARY KEY (id));
     CREATE UNIQUE INDEX one_key ON person (lower("Full name")) WHERE born IS NULL;
+    CREATE TABLE sample (a real, b float8, c interval, d char(3), e json, f time, g timestamp,
+        h boolean, i numeric, j int[][], k timestamptz[], l jsonb, PRIMARY KEY (d, c));
+    INSERT INTO sample VALUES
+        (0.1, 1e300, '-1 mon 2 days -3.5 s', 'a', '{ "b":1, "b" : 2}', '24:00', '0001-01-01 BC', true,
+            'NaN', '{{1},{2}}', '{infinity}', '{"bb": 1.50, "c": "\u00e9\n", "a": 1e3}'),
+        ('-Infinity', -1.5e-7, '0', '', 'null', '01:02:03.5', '-infinity', false, 1e-20, '{}', NULL, '[]');
     CREATE SEQUENCE numbers INCREMENT BY 5;
     CREATE VIEW owing (who, sum) AS SELECT "Full name", sum(gross) FROM person
         JOIN invoice ON invoice.person = person.id GROUP BY 1;
@@ -376,6 +382,16 @@ const LOOK: &str = r#"SELECT * FROM person ORDER BY id; SELECT * FROM invoice OR
 
 #[test]
 fn a_database_moves_to_postgresql_while_clients_write() {
+    moves_to_postgresql(&[]);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_database_moves_to_postgresql_while_clients_wait() {
+    moves_to_postgresql(&["--blocking"]);
+}
+
+fn moves_to_postgresql(flags: &[&str]) {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);
     let nodes = cluster.running();
@@ -387,7 +403,7 @@ fn a_database_moves_to_postgresql_while_clients_write() {
     let load = Workload::start(&doors, MIX);
     load.go_on_for(50);
     let begun = load.now();
-    let moving = ["db", "move-engine", DATABASE, "--to", "postgres"];
+    let moving = [&["db", "move-engine", DATABASE, "--to", "postgres"], flags].concat();
     println!("{}", cluster.ctl(&moving).expect(0));
     load.go_on_for(50);
     println!("no write for {:?}", load.longest_stall(begun, load.now()).0);
