@@ -32,19 +32,20 @@ impl List {
     pub fn pop_front(&mut self) -> Option<Bytes> {
         let element = self.elements.pop_front()?;
         self.edits.record(Edit::PopFront);
-        self.popped(element.len());
+        self.release(heap(element.len()));
         Some(element)
     }
 
     pub fn pop_back(&mut self) -> Option<Bytes> {
         let element = self.elements.pop_back()?;
         self.edits.record(Edit::PopBack);
-        self.popped(element.len());
+        self.release(heap(element.len()));
         Some(element)
     }
 
-    fn popped(&mut self, length: usize) {
-        self.payload -= heap(length);
+    /// Accounts for removed elements that took `bytes`.
+    fn release(&mut self, bytes: usize) {
+        self.payload -= bytes;
         if self.elements.len() * 4 < self.elements.capacity() {
             self.elements.shrink_to(self.elements.len() * 2);
         }
@@ -84,36 +85,36 @@ impl List {
             return;
         }
         self.edits.record(Edit::Trim(range.start, range.end));
-        self.elements.truncate(range.end);
-        self.elements.drain(..range.start);
-        self.counted_again();
+        self.discard(range.end.min(self.len())..self.len());
+        self.discard(0..range.start);
     }
 
     /// Removes up to `most` elements that are equal to one, from the first or the last on.
     pub fn remove(&mut self, element: &[u8], most: usize, from_last: bool) -> usize {
-        let equal = self.elements.iter().filter(|it| &***it == element).count();
-        let removed = equal.min(most);
-        if removed == 0 {
-            return 0;
-        }
-        self.edits.record(Edit::RemoveEqual { element, count: removed, from_last });
-        // Of those that are equal, so many stay before the first that goes.
-        let skip = if from_last { equal - removed } else { 0 };
-        let mut met = 0;
-        self.elements.retain(|it| {
-            if **it != *element {
-                return true;
+        let length = self.elements.len();
+        let index = |distance: usize| if from_last { length - 1 - distance } else { distance };
+        let (mut visited, mut removed) = (0, 0);
+        // The matches gather behind the other visited elements, and are discarded together.
+        while visited < length && removed < most {
+            if *self.elements[index(visited)] == *element {
+                removed += 1;
+            } else if removed > 0 {
+                self.elements.swap(index(visited - removed), index(visited));
             }
-            met += 1;
-            met <= skip || met > skip + removed
-        });
-        self.counted_again();
+            visited += 1;
+        }
+        if removed > 0 {
+            self.edits.record(Edit::RemoveEqual { element, count: removed, from_last });
+            let start = if from_last { length - visited } else { visited - removed };
+            self.discard(start..start + removed);
+        }
         removed
     }
 
-    fn counted_again(&mut self) {
-        self.elements.shrink_to(self.elements.len() * 2);
-        self.payload = self.elements.iter().map(|element| heap(element.len())).sum();
+    /// Moves only the elements between the range and the nearer end.
+    fn discard(&mut self, range: std::ops::Range<usize>) {
+        let bytes = self.elements.drain(range).map(|element| heap(element.len())).sum();
+        self.release(bytes);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Members with scores, in the order of score and name.
 //!
-//! The order is kept in blocks of at most 256 members: small enough to insert into, and so
-//! few that adding up their lengths finds the rank of one among a million in a microsecond.
+//! The order is kept in blocks of at most 256 members: small enough to insert into. A Fenwick
+//! tree of their lengths converts between ranks and positions in logarithmic time.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -19,10 +19,22 @@ const BLOCK: usize = 256;
 type Member = (f64, Arc<[u8]>);
 
 #[derive(Clone, Default)]
+struct Block {
+    members: Vec<Member>,
+    /// The number of members in the [`span`] of blocks that ends with this one.
+    total: usize,
+}
+
+/// The number of blocks that a block's node in the Fenwick tree covers.
+fn span(number: usize) -> usize {
+    1 << number.trailing_ones()
+}
+
+#[derive(Clone, Default)]
 pub struct SortedSet {
     scores: IndexMap<Arc<[u8]>, f64, FixedState>,
     /// No block is empty.
-    blocks: Vec<Vec<Member>>,
+    blocks: Vec<Block>,
     /// Bytes of the members.
     payload: usize,
     pub(crate) edits: Edits,
@@ -73,12 +85,12 @@ impl SortedSet {
 
     /// The block that has, or would have, such a member, and its place there.
     fn find(&self, score: f64, name: &[u8]) -> (usize, Result<usize, usize>) {
-        let after = |block: &Vec<Member>| {
-            block.last().is_some_and(|last| order(score, name, last) == Ordering::Greater)
+        let after = |block: &Block| {
+            block.members.last().is_some_and(|last| order(score, name, last) == Ordering::Greater)
         };
         let block = self.blocks.partition_point(after).min(self.blocks.len().saturating_sub(1));
-        let place = self.blocks.get(block).map_or(Err(0), |members| {
-            members.binary_search_by(|member| order(score, name, member).reverse())
+        let place = self.blocks.get(block).map_or(Err(0), |block| {
+            block.members.binary_search_by(|member| order(score, name, member).reverse())
         });
         (block, place)
     }
@@ -86,45 +98,78 @@ impl SortedSet {
     fn insert_into_order(&mut self, score: f64, name: Arc<[u8]>) {
         let (number, place) = self.find(score, &name);
         if self.blocks.is_empty() {
-            self.blocks.push(Vec::new());
+            self.blocks = vec![Block::default()];
         }
-        let block = &mut self.blocks[number];
+        let block = &mut self.blocks[number].members;
         block.insert(place.unwrap_or_else(|place| place), (score, name));
         if block.len() > BLOCK {
             // Those who only append fill their blocks.
             let at = if number + 1 == self.blocks.len() { BLOCK - 8 } else { BLOCK / 2 };
-            let rest = self.blocks[number].split_off(at);
-            self.blocks.insert(number + 1, rest);
+            let members = self.blocks[number].members.split_off(at);
+            self.blocks.insert(number + 1, Block { members, total: 0 });
+            self.rebuild_totals(number);
+        } else {
+            self.adjust_totals(number, 1);
         }
     }
 
     fn take_from_order(&mut self, name: &[u8], score: f64) -> Arc<[u8]> {
         let (number, place) = self.find(score, name);
         let place = place.expect("every member is in the order");
-        let (_, name) = self.blocks[number].remove(place);
-        let next = self.blocks.get(number + 1).map_or(BLOCK, Vec::len);
-        if self.blocks[number].is_empty() {
+        let (_, name) = self.blocks[number].members.remove(place);
+        let next = self.blocks.get(number + 1).map_or(BLOCK, |next| next.members.len());
+        if self.blocks[number].members.is_empty() {
             self.blocks.remove(number);
-        } else if self.blocks[number].len() + next <= BLOCK / 2 {
+            self.rebuild_totals(number);
+        } else if self.blocks[number].members.len() + next <= BLOCK / 2 {
             let next = self.blocks.remove(number + 1);
-            self.blocks[number].extend(next);
+            self.blocks[number].members.extend(next.members);
+            self.rebuild_totals(number);
+        } else {
+            self.adjust_totals(number, -1);
         }
         name
+    }
+
+    fn adjust_totals(&mut self, mut number: usize, change: isize) {
+        while let Some(block) = self.blocks.get_mut(number) {
+            block.total = block.total.wrapping_add_signed(change);
+            number += span(number);
+        }
+    }
+
+    /// Updates the tree after the blocks from `first` on have moved.
+    fn rebuild_totals(&mut self, first: usize) {
+        for number in first..self.blocks.len() {
+            let children = (0..number.trailing_ones()).map(|level| number - (1 << level));
+            let below: usize = children.map(|child| self.blocks[child].total).sum();
+            self.blocks[number].total = below + self.blocks[number].members.len();
+        }
+    }
+
+    fn members_before(&self, mut block: usize) -> usize {
+        let mut members = 0;
+        while block > 0 {
+            members += self.blocks[block - 1].total;
+            block -= span(block - 1);
+        }
+        members
     }
 
     /// How many members come before a member.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         let (block, place) = self.find(self.score(member)?, member);
-        Some(self.blocks[..block].iter().map(Vec::len).sum::<usize>() + place.ok()?)
+        Some(self.members_before(block) + place.ok()?)
     }
 
     /// How many members, from the first, are before something. What is not before it must not
     /// be followed by a member that is.
     pub fn count_while(&self, is_before: impl Fn(f64, &[u8]) -> bool) -> usize {
         let is_before = |member: &Member| is_before(member.0, &member.1);
-        let block = self.blocks.partition_point(|block| block.last().is_some_and(&is_before));
-        let within = self.blocks.get(block).map_or(0, |it| it.partition_point(&is_before));
-        self.blocks[..block].iter().map(Vec::len).sum::<usize>() + within
+        let block =
+            self.blocks.partition_point(|block| block.members.last().is_some_and(&is_before));
+        let within = self.blocks.get(block).map_or(0, |it| it.members.partition_point(&is_before));
+        self.members_before(block) + within
     }
 
     /// The members with these ranks.
@@ -136,13 +181,14 @@ impl SortedSet {
 
     /// The block and the place there of a rank.
     fn locate(&self, mut rank: usize) -> (usize, usize) {
-        for (number, block) in self.blocks.iter().enumerate() {
-            if rank < block.len() {
-                return (number, rank);
+        let mut number = 0;
+        for level in (0..=self.blocks.len().max(1).ilog2()).rev() {
+            let next = number + (1 << level);
+            if let Some(block) = self.blocks.get(next - 1).filter(|block| block.total <= rank) {
+                (number, rank) = (next, rank - block.total);
             }
-            rank -= block.len();
         }
-        (self.blocks.len(), 0)
+        (number, rank)
     }
 
     pub fn iter(&self) -> Range<'_> {
@@ -175,7 +221,7 @@ impl<'a> Iterator for Range<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
         let (block, place) = self.front;
-        let members = &self.set.blocks[block];
+        let members = &self.set.blocks[block].members;
         self.front = if place + 1 < members.len() { (block, place + 1) } else { (block + 1, 0) };
         let (score, name) = &members[place];
         Some((name, *score))
@@ -192,9 +238,9 @@ impl DoubleEndedIterator for Range<'_> {
         let (block, place) = self.back;
         self.back = match place.checked_sub(1) {
             Some(place) => (block, place),
-            None => (block - 1, self.set.blocks[block - 1].len() - 1),
+            None => (block - 1, self.set.blocks[block - 1].members.len() - 1),
         };
-        let (score, name) = &self.set.blocks[self.back.0][self.back.1];
+        let (score, name) = &self.set.blocks[self.back.0].members[self.back.1];
         Some((name, *score))
     }
 }
@@ -267,5 +313,12 @@ mod tests {
         }
         let below = model.iter().filter(|(score, _)| *score < 250).count();
         assert_eq!(set.count_while(|score, _| score < 250.0), below);
+        while !model.is_empty() {
+            let rank = model.len() * (model.len() % 3) / 3;
+            let (score, name) = model.remove(rank);
+            assert_eq!(set.rank(name.as_bytes()), Some(rank));
+            assert_eq!(set.range(0..rank + 1).next_back(), Some((name.as_bytes(), score as f64)));
+            set.remove(name.as_bytes());
+        }
     }
 }

@@ -311,6 +311,19 @@ impl Store {
         Some(self.value(place, header.form))
     }
 
+    /// [`Store::get`] for several keys, whose values can be used together.
+    pub fn get_many(&mut self, keys: &[Key]) -> Vec<Option<Value<'_>>> {
+        keys.iter().for_each(|key| _ = self.get(*key));
+        let value = |place| self.value(place, self.segments.header(place).form);
+        keys.iter().map(|key| self.place_of(*key).map(value)).collect()
+    }
+
+    /// The entry of a key, even if it has expired.
+    #[inline]
+    pub(crate) fn place_of(&self, key: Key) -> Option<Place> {
+        self.index.find(self.tag(key), |place| self.segments.has_key(place, key))
+    }
+
     /// What a key has, as if nobody had asked.
     pub fn peek(&mut self, key: Key) -> Option<Value<'_>> {
         let (_, place, header) = self.find(key)?;

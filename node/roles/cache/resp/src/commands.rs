@@ -9,6 +9,7 @@ pub mod hyperloglog;
 pub mod keys;
 pub mod lcs;
 pub mod lists;
+mod operands;
 pub mod scan;
 pub mod sets;
 pub mod sort;

@@ -62,7 +62,7 @@ impl Store {
 
     /// A collection that becomes empty is removed by a separate effect.
     fn apply_edits(&mut self, key: Key, from: &mut Decoder) -> Result<bool, EffectError> {
-        let place = self.index.find(self.tag(key), |place| self.segments.has_key(place, key));
+        let place = self.place_of(key);
         let Some(place) = place else { return edit(None, from).map(|()| false) };
         if self.segments.header(place).form != Form::Object {
             return Err(EffectError::Mismatch);

@@ -66,7 +66,7 @@ impl Store {
     #[inline]
     pub(crate) fn record_put(&mut self, key: Key) {
         let Some(mut effects) = self.effects.take() else { return };
-        let place = self.index.find(self.tag(key), |place| self.segments.has_key(place, key));
+        let place = self.place_of(key);
         if let Some(place) = place {
             self.encode(place, &mut effects);
         }

@@ -1,5 +1,7 @@
 //! What the scans of collections have in common, and random choices.
 
+use std::collections::HashMap;
+
 use rung_cache::{Collection, Cursor};
 
 use crate::call::Call;
@@ -72,12 +74,27 @@ pub fn picked(length: usize, count: i64, mut random: u64) -> Result<Vec<usize>, 
         }
         return Ok((0..wanted).map(|_| next(length)).collect());
     }
-    let mut numbers: Vec<usize> = (0..length).collect();
-    if wanted < length {
-        for at in 0..wanted {
-            numbers.swap(at, at + next(length - at));
-        }
-        numbers.truncate(wanted);
+    if wanted >= length {
+        return Ok((0..length).collect());
     }
-    Ok(numbers)
+    // A partial Fisher-Yates shuffle that stores only the displaced numbers.
+    let mut displaced = HashMap::with_hasher(foldhash::fast::FixedState::default());
+    let pick = |at: usize| {
+        let (chosen, first) = (at + next(length - at), displaced.get(&at).copied().unwrap_or(at));
+        displaced.insert(chosen, first).unwrap_or(chosen)
+    };
+    Ok((0..wanted).map(pick).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_selection_of_distinct_elements_occurs() {
+        let selections = (0..2_000).filter_map(|seed| picked(5, 3, seed).ok());
+        let selections: std::collections::BTreeSet<_> = selections.collect();
+        assert!(selections.iter().all(|it| it[0] != it[1] && it[1] != it[2] && it[0] != it[2]));
+        assert_eq!(selections.len(), 5 * 4 * 3);
+    }
 }

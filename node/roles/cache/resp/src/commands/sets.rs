@@ -4,6 +4,7 @@ use rung_cache::{Collection, Expiry, Key, Set, Store};
 
 use crate::call::Call;
 use crate::commands::lists::counted_keys;
+use crate::commands::operands::{self, Operand, difference, intersection};
 use crate::commands::scan::{element_scan, picked};
 use crate::refusal::{Outcome, Refusal};
 
@@ -131,27 +132,12 @@ enum Combine {
 
 /// The members of several sets, by how they are combined.
 fn combined(store: &mut Store, keys: &[Key], how: Combine) -> Result<Set, Refusal> {
-    // Of another kind, one is an error whatever the others are.
-    for key in keys {
-        store.read::<Set>(*key)?;
-    }
-    let mut result = store.read::<Set>(keys[0])?.cloned().unwrap_or_default();
-    for key in &keys[1..] {
-        let Some(set) = store.read::<Set>(*key)? else {
-            if how == Combine::Both {
-                return Ok(Set::default());
-            }
-            continue;
-        };
-        match how {
-            Combine::Union => set.iter().for_each(|member| _ = result.add(member)),
-            Combine::Without => set.iter().for_each(|member| _ = result.remove(member)),
-            Combine::Both => {
-                let gone = result.iter().filter(|member| !set.contains(member));
-                let gone: Members = gone.map(Box::from).collect();
-                gone.iter().for_each(|member| _ = result.remove(member));
-            }
-        }
+    let (sets, mut result) = (operands::read(store, keys, false)?, Set::default());
+    let add = |member: &[u8]| _ = result.add(member);
+    match how {
+        Combine::Union => sets.into_iter().flat_map(Operand::members).map(|it| it.0).for_each(add),
+        Combine::Both => intersection(sets).for_each(add),
+        Combine::Without => difference(sets).map(|it| it.0).for_each(add),
     }
     Ok(result)
 }
@@ -224,7 +210,7 @@ pub fn sintercard(call: &mut Call) -> Outcome {
     })?;
     let limit = card_limit(&mut options)?;
     let keys: Vec<Key> = keys.into_iter().map(|name| call.key_of(name)).collect();
-    let set = combined(call.store, &keys, Combine::Both)?;
-    call.reply.count(set.len().min(limit));
+    let sets = operands::read(call.store, &keys, false)?;
+    call.reply.count(intersection(sets).take(limit).count());
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Unions, intersections and differences of sorted sets, and of ordinary ones with them.
 
-use rung_cache::{Collection, Key, Kind, Object, Set, SortedSet, Value};
+use rung_cache::{Collection, Key, Kind, SortedSet};
 
 use crate::call::{Call, Options, is};
+use crate::commands::operands::{self, difference, intersection};
 use crate::commands::sets::card_limit;
 use crate::commands::sorted_ranges::store;
 use crate::commands::sorted_sets::write_members;
@@ -39,7 +40,7 @@ impl Aggregate {
 fn counted_keys<'a>(
     call: &mut Call<'a>,
     options: &mut Options<'a>,
-) -> Result<Vec<&'a [u8]>, Refusal> {
+) -> Result<Vec<Key<'a>>, Refusal> {
     let count = options.integer()?;
     let count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or_else(|| {
         let text = format!("ERR at least 1 input key is needed for '{}' command", call.name());
@@ -48,9 +49,9 @@ fn counted_keys<'a>(
     if count > options.left() {
         return Err(Refusal::Syntax);
     }
-    let keys: Vec<&[u8]> = (0..count).filter_map(|_| options.next()).collect();
-    for name in &keys {
-        let value = call.store.peek(call.key_of(name));
+    let keys: Vec<Key> = (0..count).filter_map(|_| Some(call.key_of(options.next()?))).collect();
+    for key in &keys {
+        let value = call.store.peek(*key);
         if value.is_some_and(|it| !matches!(it.kind(), Kind::Set | Kind::SortedSet)) {
             return Err(Refusal::WrongKind);
         }
@@ -58,57 +59,37 @@ fn counted_keys<'a>(
     Ok(keys)
 }
 
-/// What a key has, as a sorted set; members of ordinary ones have the score 1.
-fn scored(call: &mut Call, name: &[u8], weight: f64) -> Result<Option<SortedSet>, Refusal> {
-    let mut result = SortedSet::default();
-    // Infinity times nothing is nothing.
-    let weighted = |score: f64| if (score * weight).is_nan() { 0.0 } else { score * weight };
-    match call.store.get(Key::new(call.database, name)) {
-        None => return Ok(None),
-        Some(Value::Object(Object::SortedSet(set))) => {
-            set.iter().for_each(|(name, score)| _ = result.set(name, weighted(score)));
-        }
-        Some(Value::Object(Object::Set(set))) => {
-            Set::iter(set).for_each(|name| _ = result.set(name, weighted(1.0)));
-        }
-        Some(_) => return Err(Refusal::WrongKind),
-    }
-    Ok(Some(result))
-}
-
 fn combined(
     call: &mut Call,
-    keys: &[&[u8]],
+    keys: &[Key],
     weights: &[f64],
     aggregate: Aggregate,
     how: Combine,
 ) -> Result<SortedSet, Refusal> {
-    let mut sets = Vec::new();
-    for (number, name) in keys.iter().enumerate() {
-        let weight = weights.get(number).copied().unwrap_or(1.0);
-        sets.push(scored(call, name, weight)?.unwrap_or_default());
-    }
-    let mut sets = sets.into_iter();
-    let mut result = sets.next().unwrap_or_default();
-    for set in sets {
-        match how {
-            Combine::Union => {
-                for (name, score) in set.iter() {
-                    let old = result.score(name);
+    let (sets, mut result) = (operands::read(call.store, keys, true)?, SortedSet::default());
+    let weighted = |number: usize, score: f64| {
+        let score = score * weights.get(number).unwrap_or(&1.0);
+        // As in Redis, infinity times zero is zero.
+        if score.is_nan() { 0.0 } else { score }
+    };
+    match how {
+        Combine::Union => {
+            for (number, set) in sets.iter().enumerate() {
+                for (name, score) in set.members() {
+                    let (old, score) = (result.score(name), weighted(number, score));
                     result.set(name, old.map_or(score, |old| aggregate.of(old, score)));
                 }
             }
-            Combine::Both => {
-                let mut both = SortedSet::default();
-                for (name, old) in result.iter() {
-                    if let Some(score) = set.score(name) {
-                        both.set(name, aggregate.of(old, score));
-                    }
-                }
-                result = both;
-            }
-            Combine::Without => set.iter().for_each(|(name, _)| _ = result.remove(name)),
         }
+        Combine::Both => {
+            for name in intersection(sets.clone()) {
+                let scores = sets.iter().filter_map(|set| set.score(name)).enumerate();
+                let scores = scores.map(|(number, score)| weighted(number, score));
+                let score = scores.reduce(|left, right| aggregate.of(left, right));
+                result.set(name, score.unwrap_or_default());
+            }
+        }
+        Combine::Without => difference(sets).for_each(|(name, score)| _ = result.set(name, score)),
     }
     Ok(result)
 }
@@ -185,7 +166,7 @@ pub fn zintercard(call: &mut Call) -> Outcome {
     let mut options = call.options(1);
     let keys = counted_keys(call, &mut options)?;
     let limit = card_limit(&mut options)?;
-    let set = combined(call, &keys, &[], Aggregate::Sum, Combine::Both)?;
-    call.reply.count(set.len().min(limit));
+    let sets = operands::read(call.store, &keys, true)?;
+    call.reply.count(intersection(sets).take(limit).count());
     Ok(())
 }
