@@ -16,6 +16,7 @@ mod expiries;
 mod hash;
 mod index;
 mod item;
+mod lazy_free;
 mod list;
 mod object;
 mod observed;

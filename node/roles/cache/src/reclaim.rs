@@ -77,7 +77,7 @@ impl Store {
     fn remove_due(&mut self, most: usize) -> bool {
         for _ in 0..most {
             let Some(tag) = self.expiries.pop_due(self.now) else { return false };
-            for place in self.index.with_tag(tag) {
+            for place in self.index.with_tag(tag).collect::<Vec<_>>() {
                 let header = self.segments.header(place);
                 if header.is_expired(self.now) {
                     self.observed.changed(self.segments.key(place), Change::Expired);
@@ -145,10 +145,8 @@ impl Store {
             }
             if self.figures.evicted == before {
                 // Entries that expire are too rare to be found by sampling.
-                let mut places = self.index.with_tag(tag).into_iter();
-                let Some(place) = places.find(|it| self.segments.header(*it).expires != 0) else {
-                    break;
-                };
+                let expires = |place: &Place| self.segments.header(*place).expires != 0;
+                let Some(place) = self.index.with_tag(tag).find(expires) else { break };
                 self.evict_entry(place, self.segments.header(place));
             }
         }
@@ -300,7 +298,7 @@ impl Store {
 
     fn append_again(&mut self, tag: u32, entry: &Entry, queue: Queue, header: Header) {
         let place = self.segments.append(queue, &header, entry.key.name, [entry.value, &[]]);
-        self.index.replace(tag, entry.place, place);
+        self.index.of_mut(header.database).replace(tag, entry.place, place);
     }
 
     fn evict_taken(&mut self, tag: u32, entry: &Entry) {

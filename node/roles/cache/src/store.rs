@@ -7,8 +7,9 @@ use foldhash::fast::FixedState;
 use slab::Slab;
 
 use crate::expiries::Expiries;
-use crate::index::Index;
+use crate::index::Indexes;
 use crate::item::{Form, Header, Key, LAST_EXPIRY, LONGEST_INLINE, USED_UNIT, size};
+use crate::lazy_free::lazy_free;
 use crate::object::{Kind, Object, Text};
 use crate::observed::{Change, Observed};
 use crate::policy::Policy;
@@ -74,9 +75,10 @@ pub struct Store {
     pub(crate) config: Config,
     hasher: FixedState,
     pub(crate) now: u64,
-    pub(crate) index: Index,
+    pub(crate) index: Indexes,
     pub(crate) segments: Segments,
-    pub(crate) objects: Slab<Object>,
+    /// Boxed, because the slots of deleted keys remain.
+    pub(crate) objects: Slab<Box<Object>>,
     /// Bytes of the objects.
     pub(crate) object_bytes: usize,
     pub(crate) expiries: Expiries,
@@ -85,9 +87,7 @@ pub struct Store {
     holes: usize,
     /// From where on segments are looked at for dead entries.
     pub(crate) compacted: (Queue, u64),
-    /// Keys in each database.
-    lengths: [usize; 16],
-    /// Those of them that have an expiry.
+    /// The keys with an expiry in each database.
     expiring: [usize; 16],
     random: u64,
     pub(crate) figures: Figures,
@@ -109,7 +109,7 @@ impl Store {
             config,
             hasher: FixedState::with_seed(config.seed),
             now,
-            index: Index::default(),
+            index: Indexes::default(),
             segments: Segments::default(),
             objects: Slab::new(),
             object_bytes: 0,
@@ -117,7 +117,6 @@ impl Store {
             ghosts: Ghosts::default(),
             holes: 0,
             compacted: (Queue::Young, 0),
-            lengths: [0; 16],
             expiring: [0; 16],
             random: config.seed | 1,
             figures: Figures::default(),
@@ -171,7 +170,7 @@ impl Store {
 
     /// Keys in a database, those that have expired and were not noticed yet included.
     pub fn len(&self, database: u8) -> usize {
-        self.lengths[usize::from(database)]
+        self.index.of(database).map_or(0, |index| index.len())
     }
 
     /// The keys in a database that have an expiry.
@@ -219,7 +218,7 @@ impl Store {
     fn find(&mut self, key: Key) -> Option<(u32, Place, Header)> {
         let tag = self.tag(key);
         let segments = &self.segments;
-        let place = self.index.find(tag, |place| segments.has_key(place, key))?;
+        let place = self.index.of(key.database)?.find(tag, |place| segments.has_key(place, key))?;
         let header = segments.header(place);
         if header.is_expired(self.now) {
             self.figures.expired += 1;
@@ -242,7 +241,12 @@ impl Store {
 
     pub(crate) fn drop_object(&mut self, number: usize) {
         let object = self.objects.remove(number);
-        self.object_bytes -= object.memory();
+        let bytes = object.memory();
+        self.object_bytes -= bytes;
+        // A string is a single allocation.
+        if object.kind() != Kind::Text {
+            lazy_free(object, bytes);
+        }
         if self.objects.is_empty() {
             self.objects.shrink_to_fit();
         }
@@ -250,9 +254,8 @@ impl Store {
 
     /// Nothing leads to the entry any more.
     pub(crate) fn forget(&mut self, tag: u32, place: Place, header: Header) {
-        self.index.remove(tag, place);
+        self.index.of_mut(header.database).remove(tag, place);
         self.change_expiry(tag, place, header, 0);
-        self.lengths[usize::from(header.database)] -= 1;
     }
 
     /// The entry expires at another time than before.
@@ -266,7 +269,7 @@ impl Store {
         self.expiries.change(tag, before, now);
         // Another entry with that tag may have expired at the same time, and is still to.
         if before != 0
-            && let Some(other) = self.index.find(tag, |other| other != place)
+            && let Some(other) = self.index.with_tag(tag).find(|other| *other != place)
             && self.segments.segment(other.segment()).is_some()
         {
             self.expiries.change(tag, 0, self.segments.header(other).expires);
@@ -279,7 +282,7 @@ impl Store {
         match form {
             Form::Text => Value::Text(value),
             Form::Flagged => Value::Text(&value[4..]),
-            Form::Object => match &self.objects[number(value)] {
+            Form::Object => match &*self.objects[number(value)] {
                 Object::Text(text) => Value::Text(&text.bytes),
                 object => Value::Object(object),
             },
@@ -321,7 +324,7 @@ impl Store {
     /// The entry of a key, even if it has expired.
     #[inline]
     pub(crate) fn place_of(&self, key: Key) -> Option<Place> {
-        self.index.find(self.tag(key), |place| self.segments.has_key(place, key))
+        self.index.of(key.database)?.find(self.tag(key), |place| self.segments.has_key(place, key))
     }
 
     /// What a key has, as if nobody had asked.
@@ -350,7 +353,7 @@ impl Store {
         match header.form {
             Form::Text => 0,
             Form::Flagged => number(value) as u32,
-            Form::Object => match &self.objects[number(value)] {
+            Form::Object => match &*self.objects[number(value)] {
                 Object::Text(text) => text.flags,
                 _ => 0,
             },
@@ -378,7 +381,7 @@ impl Store {
     /// Gives a key an object, whatever it had.
     pub fn put_object(&mut self, key: Key, object: Object, expiry: Expiry) {
         self.object_bytes += object.memory();
-        let number = self.objects.insert(object) as u32;
+        let number = self.objects.insert(Box::new(object)) as u32;
         self.put(key, Form::Object, [&number.to_le_bytes(), &[]], expiry);
     }
 
@@ -410,9 +413,8 @@ impl Store {
             let tag = self.tag(key);
             let queue = self.first_queue(tag);
             let place = self.segments.append(queue, &header, key.name, parts);
-            self.index.insert(tag, place);
+            self.index.of_mut(key.database).insert(tag, place);
             self.expiries.change(tag, 0, expires);
-            self.lengths[usize::from(key.database)] += 1;
             self.expiring[usize::from(key.database)] += usize::from(expires != 0);
         }
         self.record_put(key);
@@ -444,7 +446,7 @@ impl Store {
         }
         let queue = self.segments.queue(place);
         let new_place = self.segments.append(queue, &new, key.name, parts);
-        self.index.replace(tag, place, new_place);
+        self.index.of_mut(key.database).replace(tag, place, new_place);
         self.segments.kill(place);
     }
 
@@ -472,7 +474,7 @@ impl Store {
                 Object::Text(Text { bytes: value[4..].to_vec(), flags: number(value) as u32 })
             }
             Form::Object => {
-                let object = self.objects.remove(number(value));
+                let object = *self.objects.remove(number(value));
                 self.object_bytes -= object.memory();
                 object
             }

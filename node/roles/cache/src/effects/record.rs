@@ -37,7 +37,7 @@ impl Store {
     /// Returns the next cursor. Expired keys are included until their deletion is recorded.
     pub fn snapshot(&self, mut from: u32, max_bytes: usize, out: &mut Vec<u8>) -> Option<u32> {
         loop {
-            let (places, next) = self.index.scan(from, 0);
+            let (places, next) = self.index.scan(None, from, 0);
             let tagged =
                 places.into_iter().map(|place| (self.tag(self.segments.key(place)), place));
             let mut tagged: Vec<(u32, Place)> = tagged.collect();
@@ -137,7 +137,7 @@ impl Store {
 
     /// Records the range in which a long string differs from its copy.
     pub(crate) fn record_splice(&mut self, key: Key, place: Place, before: Option<Vec<u8>>) {
-        let object = &self.objects[number(self.segments.value(place))];
+        let object = &*self.objects[number(self.segments.value(place))];
         let (Some(before), Object::Text(text), Some(effects)) = (before, object, &mut self.effects)
         else {
             return;

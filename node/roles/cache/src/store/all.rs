@@ -1,12 +1,23 @@
 //! All keys, or those of a database.
 
 use crate::item::Key;
+use crate::lazy_free::lazy_free;
 use crate::store::Store;
 
 impl Store {
     /// About `count` keys of all databases, from a tag on, and where to go on.
     pub fn scan(&self, from: u32, count: usize) -> (impl Iterator<Item = Key<'_>>, Option<u32>) {
-        let (places, next) = self.index.scan(from, count);
+        self.scan_in(None, from, count)
+    }
+
+    /// [`Store::scan`], limited to one database if it is specified.
+    pub fn scan_in(
+        &self,
+        database: Option<u8>,
+        from: u32,
+        count: usize,
+    ) -> (impl Iterator<Item = Key<'_>>, Option<u32>) {
+        let (places, next) = self.index.scan(database, from, count);
         let living = move |place| {
             let is_expired = self.segments.header(place).is_expired(self.now);
             (!is_expired).then(|| self.segments.key(place))
@@ -21,8 +32,7 @@ impl Store {
         }
         let mut from = Some(0);
         while let Some(tag) = from {
-            let (keys, next) = self.scan(tag, 0);
-            let keys = keys.filter(|key| key.database == database);
+            let (keys, next) = self.scan_in(Some(database), tag, 0);
             let keys: Vec<Box<[u8]>> = keys.map(|key| key.name.into()).collect();
             for name in keys {
                 self.remove(Key::new(database, &name));
@@ -37,7 +47,9 @@ impl Store {
         let (figures, random) = (self.figures, self.random);
         let observed = std::mem::take(&mut self.observed);
         let effects = self.effects.take();
-        *self = Self { figures, random, observed, ..Self::new(self.config, self.now) };
+        let empty = Self { figures, random, observed, ..Self::new(self.config, self.now) };
+        let bytes = self.own_memory();
+        lazy_free(Box::new(std::mem::replace(self, empty)), bytes);
         self.record_clear(effects);
     }
 }

@@ -35,7 +35,7 @@ impl Store {
         self.touch(place, header);
         C::of(self.object_at(place)).ok_or(WrongKind)?;
         self.begin_edits(place);
-        let object = &mut self.objects[number(self.segments.value(place))];
+        let object = &mut *self.objects[number(self.segments.value(place))];
         let before = object.memory();
         let collection = C::of_mut(object).ok_or(WrongKind)?;
         let edits = collection.edits();
@@ -90,7 +90,7 @@ impl Store {
             && header.form == Form::Object
         {
             let original = self.before_splice(place);
-            let object = &mut self.objects[number(self.segments.value(place))];
+            let object = &mut *self.objects[number(self.segments.value(place))];
             let before = object.memory();
             let Object::Text(text) = object else { return Err(WrongKind) };
             let result = change(&mut text.bytes);

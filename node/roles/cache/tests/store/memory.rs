@@ -64,7 +64,7 @@ fn keys_that_nobody_asks_for_expire_and_their_memory_comes_back() {
     while store.tend(NOW + 3_000) {}
     assert_eq!(store.len(0), 1);
     assert_eq!(store.figures().expired, 100_000);
-    assert!(store.memory() < full / 4, "{} of {full} bytes", store.memory());
+    assert!(store.memory() < full / 40, "{} of {full} bytes", store.memory());
     assert!(store.peek(Key::new(0, b"stays")).is_some());
 }
 

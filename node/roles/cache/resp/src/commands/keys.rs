@@ -242,8 +242,8 @@ pub fn keys(call: &mut Call) -> Outcome {
     let mut found = Vec::new();
     let mut from = Some(0);
     while let Some(tag) = from {
-        let (keys, next) = call.store.scan(tag, AT_ONCE);
-        let keys = keys.filter(|key| key.database == call.database && matches(pattern, key.name));
+        let (keys, next) = call.store.scan_in(Some(call.database), tag, AT_ONCE);
+        let keys = keys.filter(|key| matches(pattern, key.name));
         found.extend(keys.map(|key| Box::<[u8]>::from(key.name)));
         from = next;
     }
@@ -280,10 +280,8 @@ pub fn scan(call: &mut Call) -> Outcome {
         call.reply.array(0);
         return Ok(());
     };
-    let (keys, next) = call.store.scan(tag, count);
-    let is_wanted = |key: &Key| {
-        key.database == call.database && pattern.is_none_or(|pattern| matches(pattern, key.name))
-    };
+    let (keys, next) = call.store.scan_in(Some(call.database), tag, count);
+    let is_wanted = |key: &Key| pattern.is_none_or(|pattern| matches(pattern, key.name));
     let mut found: Vec<Box<[u8]>> = keys.filter(is_wanted).map(|key| key.name.into()).collect();
     if let Some(kind) = kind {
         found.retain(|name| {
@@ -303,19 +301,17 @@ pub fn scan(call: &mut Call) -> Outcome {
 }
 
 pub fn randomkey(call: &mut Call) -> Outcome {
-    let mut from = call.store.random() as u32;
-    if call.store.len(call.database) == 0 {
-        call.reply.null();
-        return Ok(());
-    }
-    // Once around, since the first keys from there on may be of other databases.
-    for _ in 0..1_000_000 {
-        let (mut keys, next) = call.store.scan(from, 16);
-        if let Some(key) = keys.find(|key| key.database == call.database) {
-            call.reply.bulk(key.name);
-            return Ok(());
+    // The second pass finds the keys before the random cursor.
+    for start in [call.store.random() as u32, 0] {
+        let mut from = Some(start);
+        while let Some(tag) = from {
+            let (mut keys, next) = call.store.scan_in(Some(call.database), tag, 16);
+            if let Some(key) = keys.next() {
+                call.reply.bulk(key.name);
+                return Ok(());
+            }
+            from = next;
         }
-        from = next.unwrap_or(0);
     }
     call.reply.null();
     Ok(())
