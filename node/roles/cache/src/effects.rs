@@ -8,9 +8,11 @@ mod apply;
 mod codec;
 mod edit;
 mod record;
+mod snapshot;
 mod stream;
 
 pub(crate) use edit::{Edit, Edits};
+pub(crate) use snapshot::Snapshot;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -18,6 +20,11 @@ const EXPIRE: u8 = 3;
 const EDIT: u8 = 4;
 const SPLICE: u8 = 5;
 const CLEAR: u8 = 6;
+const RENAME: u8 = 7;
+const EXTEND: u8 = 8;
+
+/// The first cluster format in which every replica can apply `RENAME` and `EXTEND`.
+const COMPACT_EFFECTS_SINCE: u32 = 20;
 
 const STRING: u8 = 1;
 const HASH: u8 = 2;

@@ -3,9 +3,11 @@
 mod all;
 mod edits;
 
+pub(crate) use edits::grow;
 use foldhash::fast::FixedState;
 use slab::Slab;
 
+use crate::effects::Snapshot;
 use crate::expiries::Expiries;
 use crate::index::Indexes;
 use crate::item::{Form, Header, Key, LAST_EXPIRY, LONGEST_INLINE, USED_UNIT, size};
@@ -94,6 +96,8 @@ pub struct Store {
     pub observed: Observed,
     /// Encoded changes, while they are recorded; see [`crate::effects`].
     pub(crate) effects: Option<Vec<u8>>,
+    pub(crate) has_compact_effects: bool,
+    pub(crate) snapshot: Option<Snapshot>,
 }
 
 /// The number of an object, or flags.
@@ -122,6 +126,8 @@ impl Store {
             figures: Figures::default(),
             observed: Observed::default(),
             effects: None,
+            has_compact_effects: false,
+            snapshot: None,
         }
     }
 
@@ -489,9 +495,26 @@ impl Store {
     /// Gives a key what [`Store::take`] took from another one.
     pub fn put_back(&mut self, key: Key, object: Object, expiry: Expiry) {
         match object {
-            Object::Text(text) => self.set_flagged(key, &text.bytes, text.flags, expiry),
+            Object::Text(text) if text.bytes.len() <= LONGEST_INLINE => {
+                self.set_flagged(key, &text.bytes, text.flags, expiry);
+            }
             object => self.put_object(key, object, expiry),
         }
+    }
+
+    /// Moves a value and its expiry to another key, and returns whether there was one.
+    pub fn rename(&mut self, from: Key, to: Key) -> bool {
+        let exists = self.find(from).is_some();
+        if exists && from != to {
+            self.unrecorded(|store| {
+                if let Some((object, expiry)) = store.take(from) {
+                    store.put_back(to, object, expiry);
+                }
+            });
+            self.record_rename(from, to);
+            self.make_room();
+        }
+        exists
     }
 
     /// When a key expires: 0 for never, nothing if there is no such key.

@@ -64,6 +64,8 @@ pub fn empty_store(seed: u64) -> Store {
 pub fn apply_any(bytes: &[u8]) -> Result<(), EffectError> {
     let snapshot = |effects: &[u8]| {
         let (mut store, mut out) = (empty_store(1), Vec::new());
+        // Limits the strings that a short effect can create.
+        store.configure(1 << 20, Policy::NoEviction);
         store.apply(effects, true)?;
         store.snapshot(0, usize::MAX, &mut out);
         Ok(out)

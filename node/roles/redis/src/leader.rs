@@ -31,8 +31,6 @@ pub struct Leader<'a> {
     writer: Writer,
     /// The scripts, including those of the rounds in flight.
     scripts: Scripts,
-    /// Where the next piece of a snapshot starts.
-    scan_cursor: u32,
     /// The number of the last commit that was started.
     sequence: u64,
     /// One for each operation that the writer has in flight, oldest first.
@@ -61,11 +59,12 @@ impl<'a> Leader<'a> {
         let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
         term.primary.access(|store, durable| {
             store.configure(limit, Policy::NoEviction);
+            store.set_format(replica.format());
             durable.is_disk_full = is_disk_full;
         });
         let sequence = term.receipts().sequence();
         let (rounds, waiters) = (VecDeque::new(), Vec::new());
-        Self { replica, term, writer, scripts, scan_cursor: 0, sequence, rounds, waiters }
+        Self { replica, term, writer, scripts, sequence, rounds, waiters }
     }
 
     /// Returns when the shard has another primary or was restored.
@@ -110,6 +109,7 @@ impl<'a> Leader<'a> {
         let limit = self.replica.limit();
         let bytes = self.term.primary.access(|store, _| {
             store.configure(limit, Policy::NoEviction);
+            store.set_format(self.replica.format());
             store.live_memory() as u64
         });
         let figures = self.term.primary.figures();
@@ -193,21 +193,19 @@ impl<'a> Leader<'a> {
     }
 
     /// The piece that follows the record with `header`. The first piece has the scripts.
-    fn piece(&mut self, store: &Store, header: &Header, effect_bytes: usize) -> Option<Piece> {
+    fn piece(&self, store: &mut Store, header: &Header, effect_bytes: usize) -> Option<Piece> {
         let replies: usize = header.receipts.iter().map(|receipt| receipt.output.len()).sum();
         let state_bytes = (store.live_memory() + self.scripts.bytes()) as u64;
         let max_bytes = self.writer.wanted_piece(effect_bytes + replies, state_bytes)?;
         let mut scripts = Vec::new();
-        if self.scan_cursor == 0 {
+        if !store.is_in_snapshot() {
             scripts.extend(self.scripts.sources().cloned().map(ScriptChange::Loaded));
             scripts.extend_from_slice(&header.scripts);
         }
         let header = Header { sequence: header.sequence, receipts: Vec::new(), scripts };
         let mut data = record::encode(&header, &[]);
-        let max_bytes = max_bytes + data.len();
-        let next = store.snapshot(self.scan_cursor, max_bytes, &mut data);
-        self.scan_cursor = next.unwrap_or(0);
-        Some(Piece { data, is_last: next.is_none() })
+        let is_last = store.next_piece(max_bytes, &mut data);
+        Some(Piece { data, is_last })
     }
 
     /// Takes the store from a closed term. It is retained only if the log describes all of it.

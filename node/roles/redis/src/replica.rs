@@ -1,6 +1,6 @@
 //! One replica of an app's key space, which follows the log or leads.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -41,6 +41,7 @@ struct Inner {
     config: ReplicaConfig,
     shard: Shard,
     limit: AtomicUsize,
+    format: AtomicU32,
     term: watch::Sender<Option<Arc<Term>>>,
     status: Mutex<RedisStatus>,
 }
@@ -60,7 +61,8 @@ impl Replica {
     pub fn new(shard: Shard, config: ReplicaConfig) -> Self {
         let status = RedisStatus { app: config.app.clone(), loading: true, ..Default::default() };
         let (limit, status) = (AtomicUsize::new(config.limit), Mutex::new(status));
-        Self(Arc::new(Inner { config, shard, limit, term: watch::Sender::new(None), status }))
+        let (format, term) = (AtomicU32::new(0), watch::Sender::new(None));
+        Self(Arc::new(Inner { config, shard, limit, format, term, status }))
     }
 
     /// After a crash, it loads the log again.
@@ -88,6 +90,15 @@ impl Replica {
     /// Changes the memory limit. Keys above a lower limit are retained.
     pub fn set_limit(&self, limit: usize) {
         self.0.limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// Sets the cluster's format, which determines the effects that may be logged.
+    pub fn set_format(&self, format: u32) {
+        self.0.format.store(format, Ordering::Relaxed);
+    }
+
+    pub(crate) fn format(&self) -> u32 {
+        self.0.format.load(Ordering::Relaxed)
     }
 
     /// It does not wait for a command that is running.

@@ -1,10 +1,13 @@
 //! Applies the effects of another store.
 
 use super::codec::Decoder;
-use super::{CLEAR, DELETE, EDIT, EXPIRE, Edit, EffectError, PUT, SPLICE, STRING};
+use super::{CLEAR, DELETE, EDIT, EXPIRE, EXTEND, Edit, EffectError, PUT, RENAME, SPLICE, STRING};
 use crate::item::{Form, Key};
 use crate::object::Object;
-use crate::store::{Expiry, Store};
+use crate::store::{Expiry, Store, grow};
+
+/// No command extends a string further.
+const MAX_STRING_BYTES: usize = 512 << 20;
 
 impl Store {
     /// Applies effects to a store that [follows](Store::follow). With `is_partial`, a snapshot is
@@ -30,6 +33,15 @@ impl Store {
             EXPIRE => return Ok(self.expire(from.key()?, from.number()?)),
             EDIT => return self.apply_edits(from.key()?, from),
             SPLICE => return self.apply_splice(from.key()?, from),
+            EXTEND => return self.apply_extend(from.key()?, from.size()?),
+            RENAME => {
+                let (source, target) = (from.key()?, from.key()?);
+                if !self.rename(source, target) {
+                    // Later edits of the target do not apply to its old value.
+                    self.remove(target);
+                    return Ok(false);
+                }
+            }
             CLEAR => {
                 // Expiry times are indexed relative to the time at which a store is created.
                 self.now = self.expiries.since;
@@ -74,6 +86,16 @@ impl Store {
         edited.map(|()| true)
     }
 
+    fn apply_extend(&mut self, key: Key, length: usize) -> Result<bool, EffectError> {
+        if length > MAX_STRING_BYTES.min(self.longest()) {
+            return Err(EffectError::Malformed);
+        }
+        if self.peek(key).is_none() {
+            return Ok(false);
+        }
+        self.write_text(key, &[(length, b"")]).map(|()| true).map_err(|_| EffectError::Mismatch)
+    }
+
     fn apply_splice(&mut self, key: Key, from: &mut Decoder) -> Result<bool, EffectError> {
         let (start, bytes, length) = (from.size()?, from.bytes()?, from.size()?);
         if self.peek(key).is_none() {
@@ -83,7 +105,8 @@ impl Store {
             let end = start.saturating_add(bytes.len());
             let fits = start <= text.len() && end <= length && length <= text.len().max(end);
             if fits {
-                text.resize(length, 0);
+                grow(text, length);
+                text.truncate(length);
                 text[start..end].copy_from_slice(bytes);
             }
             fits

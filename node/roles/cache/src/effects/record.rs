@@ -2,7 +2,9 @@
 
 use super::codec::Encoder;
 use super::edit::END;
-use super::{CLEAR, DELETE, EDIT, EXPIRE, PUT, SPLICE, STRING};
+use super::{
+    CLEAR, COMPACT_EFFECTS_SINCE, DELETE, EDIT, EXPIRE, EXTEND, PUT, RENAME, SPLICE, STRING,
+};
 use crate::item::{Form, Key};
 use crate::object::Object;
 use crate::observed::Observed;
@@ -12,7 +14,21 @@ use crate::store::{Store, number};
 impl Store {
     /// Records effects from now on.
     pub fn lead(&mut self) {
-        self.effects = Some(Vec::new());
+        (self.effects, self.snapshot) = (Some(Vec::new()), None);
+    }
+
+    /// Allows the effects that all replicas of a cluster in this format can apply.
+    pub fn set_format(&mut self, format: u32) {
+        self.has_compact_effects = format >= COMPACT_EFFECTS_SINCE;
+    }
+
+    /// Makes a change whose effect the caller records. Eviction is deferred, because its effects
+    /// would be lost.
+    pub(crate) fn unrecorded(&mut self, change: impl FnOnce(&mut Self)) {
+        let effects = self.effects.take();
+        let limit = std::mem::replace(&mut self.config.limit, usize::MAX);
+        change(self);
+        (self.effects, self.config.limit) = (effects, limit);
     }
 
     /// Prepares the store for [`Store::apply`]. Its clock stops, because keys expire only through
@@ -52,7 +68,7 @@ impl Store {
         }
     }
 
-    fn encode(&self, place: Place, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, place: Place, out: &mut Vec<u8>) {
         let (header, value) = (self.segments.header(place), self.segments.value(place));
         let put = Encoder(out).code(PUT).key(self.segments.key(place)).number(header.expires);
         match header.form {
@@ -128,29 +144,39 @@ impl Store {
         }
     }
 
-    /// A copy of the long string at `place`, for [`Store::record_splice`].
-    pub(crate) fn before_splice(&mut self, place: Place) -> Option<Vec<u8>> {
-        self.effects.as_ref()?;
-        let Object::Text(text) = self.object_at(place) else { return None };
-        Some(text.bytes.clone())
+    pub(crate) fn record_rename(&mut self, from: Key, to: Key) {
+        let Some(effects) = &mut self.effects else { return };
+        if self.has_compact_effects {
+            Encoder(effects).code(RENAME).key(from).key(to);
+            self.rename_in_snapshot(from, to);
+        } else {
+            self.record_delete(from);
+            self.record_put(to);
+        }
     }
 
-    /// Records the range in which a long string differs from its copy.
-    pub(crate) fn record_splice(&mut self, key: Key, place: Place, before: Option<Vec<u8>>) {
-        let object = &*self.objects[number(self.segments.value(place))];
-        let (Some(before), Object::Text(text), Some(effects)) = (before, object, &mut self.effects)
-        else {
-            return;
-        };
-        let after = &text.bytes;
-        let pairs = || before.iter().zip(after);
-        let start = pairs().position(|(old, new)| old != new).unwrap_or_else(|| pairs().len());
-        let end = match after.len() > before.len() {
-            true => after.len(),
-            false => pairs().rposition(|(old, new)| old != new).map_or(start, |last| last + 1),
-        };
-        let splice = Encoder(effects).code(SPLICE).key(key).size(start).bytes(&after[start..end]);
-        splice.size(after.len());
+    /// Records [`Store::write_text`] on a string of this length, or on a missing key.
+    pub(crate) fn record_writes(
+        &mut self,
+        key: Key,
+        length: Option<usize>,
+        writes: &[(usize, impl AsRef<[u8]>)],
+    ) {
+        let Some(effects) = &mut self.effects else { return };
+        if length.is_none() {
+            Encoder(effects).code(PUT).key(key).number(0).code(STRING).number(0).bytes(&[]);
+        }
+        let mut length = length.unwrap_or(0);
+        for (start, bytes) in writes.iter().map(|(start, bytes)| (*start, bytes.as_ref())) {
+            if start > length && self.has_compact_effects {
+                Encoder(effects).code(EXTEND).key(key).size(start);
+            } else if start > length {
+                let zeros = vec![0; start - length];
+                Encoder(effects).code(SPLICE).key(key).size(length).bytes(&zeros).size(start);
+            }
+            length = length.max(start + bytes.len());
+            Encoder(effects).code(SPLICE).key(key).size(start).bytes(bytes).size(length);
+        }
     }
 
     pub(crate) fn object_at(&mut self, place: Place) -> &mut Object {

@@ -47,7 +47,9 @@ impl Store {
         let (figures, random) = (self.figures, self.random);
         let observed = std::mem::take(&mut self.observed);
         let effects = self.effects.take();
-        let empty = Self { figures, random, observed, ..Self::new(self.config, self.now) };
+        let mut empty = Self { figures, random, observed, ..Self::new(self.config, self.now) };
+        empty.has_compact_effects = self.has_compact_effects;
+        empty.snapshot = self.snapshot.take();
         let bytes = self.own_memory();
         lazy_free(Box::new(std::mem::replace(self, empty)), bytes);
         self.record_clear(effects);

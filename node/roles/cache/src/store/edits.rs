@@ -76,11 +76,35 @@ impl Store {
         self.edit(key, change).map(|result| result.expect("the key was found"))
     }
 
-    /// Changes a text, which is empty if there is none.
+    /// Writes bytes at offsets of a string, which is created or padded with zeros as needed.
     ///
     /// # Errors
-    /// When the key has something else.
-    pub fn edit_text<R>(
+    /// When the key has another type.
+    pub fn write_text(
+        &mut self,
+        key: Key,
+        writes: &[(usize, impl AsRef<[u8]>)],
+    ) -> Result<(), WrongKind> {
+        let length = match self.peek(key) {
+            Some(Value::Text(text)) => Some(text.len()),
+            Some(Value::Object(_)) => return Err(WrongKind),
+            None => None,
+        };
+        let write = |text: &mut Vec<u8>| {
+            for (start, bytes) in writes {
+                let end = start + bytes.as_ref().len();
+                grow(text, end);
+                text[*start..end].copy_from_slice(bytes.as_ref());
+            }
+        };
+        self.unrecorded(|store| _ = store.edit_text(key, write));
+        self.record_writes(key, length, writes);
+        self.make_room();
+        Ok(())
+    }
+
+    /// Changes a string, which is empty if there is none. The store must not be recording effects.
+    pub(crate) fn edit_text<R>(
         &mut self,
         key: Key,
         change: impl FnOnce(&mut Vec<u8>) -> R,
@@ -89,13 +113,11 @@ impl Store {
         if let Some((_, place, header)) = found
             && header.form == Form::Object
         {
-            let original = self.before_splice(place);
             let object = &mut *self.objects[number(self.segments.value(place))];
             let before = object.memory();
             let Object::Text(text) = object else { return Err(WrongKind) };
             let result = change(&mut text.bytes);
             self.object_bytes = self.object_bytes + object.memory() - before;
-            self.record_splice(key, place, original);
             self.touch(place, header);
             self.observed.changed(key, Change::Written);
             self.make_room();
@@ -107,4 +129,13 @@ impl Store {
         self.set_flagged(key, &text, flags, Expiry::Keep);
         Ok(result)
     }
+}
+
+/// Pads a string to at least `length`. Spare capacity counts toward the memory limit, so it grows
+/// by an eighth instead of doubling.
+pub(crate) fn grow(text: &mut Vec<u8>, length: usize) {
+    if length > text.capacity() {
+        text.reserve_exact((length - text.len()).max(text.len() / 8));
+    }
+    text.resize(text.len().max(length), 0);
 }

@@ -58,8 +58,9 @@ fn run(steps: Vec<Step>) {
                 model.entry(number).or_default().0 = text(size);
             }
             Step::Append(number, size) => {
-                let append = |it: &mut Vec<u8>| it.extend(text(size));
-                store.edit_text(Key::new(1, name(number).as_bytes()), append).unwrap();
+                let end = model.get(&number).map_or(0, |(text, _)| text.len());
+                let writes = [(end, text(size))];
+                store.write_text(Key::new(1, name(number).as_bytes()), &writes).unwrap();
                 model.entry(number).or_default().0.extend(text(size));
             }
             Step::Remove(number) => {

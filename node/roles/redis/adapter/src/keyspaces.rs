@@ -114,7 +114,10 @@ impl Keyspaces {
                 let start = || start(store, shard, limit, &server, cx);
                 self.members.entry(name.clone()).or_insert_with(start).0.clone()
             });
-            replica.iter().for_each(|replica| replica.set_limit(limit));
+            if let Some(replica) = &replica {
+                replica.set_limit(limit);
+                replica.set_format(state.format);
+            }
             let primary = place.and_then(|place| primary(place, self.role.host.id));
             match store.verifier.parse() {
                 Ok(verifier) => apps.push(App { name, verifier, primary, replica }),

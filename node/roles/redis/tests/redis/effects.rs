@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rung_cache::{Config, Policy, Store};
+use rand::{RngExt, SeedableRng};
+use rung_cache::{Config, Expiry, Key, Policy, Store};
 use rung_resp::Primary;
 use rung_scram::{ScramVerifier, UserRecord, Users};
 use tokio::io::DuplexStream;
@@ -40,21 +40,21 @@ async fn effects_and_incremental_snapshots_reproduce_the_state_of_the_primary() 
     let mut random = StdRng::seed_from_u64(rung_test_support::seed());
     let (primary, mut client) = lead(follower()).await;
     // `loading` starts from nothing, and gets one key of a snapshot after each record.
-    let (mut following, mut loading, mut cursor, mut loads) = (follower(), follower(), 0, 0);
-    for _ in 0..rung_test_support::size(2000, 50_000) {
+    let (mut following, mut loading, mut loads) = (follower(), follower(), 0);
+    for round in 0..rung_test_support::size(2000, 50_000) {
+        primary.access(|store, _| store.set_format(if round < 500 { 19 } else { 20 }));
         let commands = commands::random(&mut random, 5);
         client.pipeline(&commands).await;
         primary.tend();
         let mut piece = Vec::new();
         let mut take = |store: &mut Store| {
-            (store.take_effects(), store.snapshot(cursor, 1, &mut piece), contents(store))
+            (store.take_effects(), store.next_piece(1, &mut piece), contents(store))
         };
-        let (effects, next, expected) = primary.access(|store, _| take(store)).unwrap();
+        let (effects, is_last, expected) = primary.access(|store, _| take(store)).unwrap();
         following.apply(&effects, false).unwrap();
         assert!(contents(&following) == expected, "after {commands:?}");
         loading.apply(&[effects, piece].concat(), true).unwrap();
-        cursor = next.unwrap_or(0);
-        if next.is_none() {
+        if is_last {
             assert!(contents(&loading) == expected, "a snapshot differs after {commands:?}");
             (loading, loads) = (follower(), loads + 1);
         }
@@ -88,6 +88,48 @@ async fn a_small_change_of_a_large_value_has_a_small_effect() {
         client.call(change).await;
         let bytes = primary.access(|store, _| store.effect_bytes()).unwrap();
         assert!((1..100).contains(&bytes), "{change}: {bytes}");
+    }
+}
+
+#[test]
+fn a_snapshot_includes_keys_that_are_renamed_across_its_cursor() {
+    let mut random = StdRng::seed_from_u64(rung_test_support::seed());
+    let mut store = follower();
+    store.lead();
+    store.set_format(20);
+    for _ in 0..300 {
+        (0..12).for_each(|name| store.set(Key::new(0, &[name]), &[name], Expiry::Never));
+        store.take_effects();
+        let mut log = Vec::new();
+        while !store.next_piece(1, &mut log) {
+            for _ in 0..6 {
+                let [from, to] = [(); 2].map(|()| [random.random_range(0..16_u8)]);
+                if store.rename(Key::new(0, &from), Key::new(0, &to)) {
+                    let writes = [(random.random_range(0..40_usize), from)];
+                    store.write_text(Key::new(0, &to), &writes).unwrap();
+                }
+            }
+            log.extend(store.take_effects());
+        }
+        let mut loading = follower();
+        loading.apply(&log, true).unwrap();
+        assert_eq!(contents(&loading), contents(&store));
+    }
+}
+
+#[tokio::test]
+async fn renames_and_padding_have_their_own_effects_only_from_format_20() {
+    let old =
+        b"\x05\0\x01a\x01\x01\0\x02\x05\0\x01a\x02\x01y\x03\x02\0\x01a\x01\0\x01b\0\x01\0\x03x\0y";
+    let new = b"\x08\0\x01a\x02\x05\0\x01a\x02\x01y\x03\x07\0\x01a\0\x01b";
+    let (primary, mut client) = lead(follower()).await;
+    for (format, expected) in [(19, &old[..]), (20, &new[..])] {
+        client.call("SET a x").await;
+        primary.access(|store, _| store.set_format(format));
+        primary.access(|store, _| store.take_effects());
+        client.call("SETRANGE a 2 y").await;
+        client.call("RENAME a b").await;
+        assert_eq!(primary.access(|store, _| store.take_effects()).unwrap(), expected);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Texts as rows of whole numbers, each of so many bits.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::call::{Call, Options, is};
@@ -146,14 +147,23 @@ pub fn bitfield(call: &mut Call) -> Outcome {
         return read(call, &steps);
     };
     may_have(call, length)?;
-    let replies = call.store.edit_text(call.key(1), |text| {
-        text.resize(text.len().max(length), 0);
-        let run = |step: &Step| match step.change {
-            Some((change, overflow)) => step.field.change(text, change, overflow),
-            None => Some(step.field.get(text)),
-        };
-        steps.iter().map(run).collect::<Vec<_>>()
-    })?;
+    let text = call.store.text(call.key(1))?.unwrap_or_default();
+    let (mut changed, mut writes, mut replies) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for Step { field, change } in steps {
+        // Each step works on a copy of its bytes, which includes the changes of earlier steps.
+        let (start, end) = (field.at / 8, field.bytes());
+        let byte = |at: usize| changed.get(&at).or(text.get(at)).copied().unwrap_or(0);
+        let mut bytes: Vec<u8> = (start..end).map(byte).collect();
+        let field = Field { at: field.at % 8, ..field };
+        if let Some((change, overflow)) = change {
+            replies.push(field.change(&mut bytes, change, overflow));
+            changed.extend((start..end).zip(bytes.iter().copied()));
+            writes.push((start, bytes));
+        } else {
+            replies.push(Some(field.get(&bytes)));
+        }
+    }
+    call.store.write_text(call.key(1), &writes)?;
     call.reply.array(replies.len());
     for reply in replies {
         match reply {

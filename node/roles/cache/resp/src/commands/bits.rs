@@ -33,17 +33,10 @@ pub fn setbit(call: &mut Call) -> Outcome {
         _ => return Err(Refusal::text("ERR bit is not an integer or out of range")),
     };
     may_have(call, offset / 8 + 1)?;
-    let was_on = call.store.edit_text(call.key(1), |text| {
-        let was_on = bit(text, offset);
-        if text.len() <= offset / 8 {
-            text.resize(offset / 8 + 1, 0);
-        }
-        let mask = 1 << (7 - offset % 8);
-        let byte = &mut text[offset / 8];
-        *byte = if on { *byte | mask } else { *byte & !mask };
-        was_on
-    })?;
-    call.reply.flag(was_on);
+    let (key, at, mask) = (call.key(1), offset / 8, 1 << (7 - offset % 8));
+    let byte = call.store.text(key)?.and_then(|text| text.get(at).copied()).unwrap_or(0);
+    call.store.write_text(key, &[(at, [if on { byte | mask } else { byte & !mask }])])?;
+    call.reply.flag(byte & mask != 0);
     Ok(())
 }
 

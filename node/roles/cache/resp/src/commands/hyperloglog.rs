@@ -188,10 +188,17 @@ pub fn pfadd(call: &mut Call) -> Outcome {
     {
         let raised: Vec<_> = added.filter(|(at, rank)| *rank > dense_get(value, *at)).collect();
         if !raised.is_empty() {
-            call.store.edit_text(key, |value| {
-                raised.iter().for_each(|(index, rank)| dense_raise(value, *index, *rank));
-                value[HEADER_LEN - 1] |= STALE;
-            })?;
+            let mut value = value.to_vec();
+            raised.iter().for_each(|(index, rank)| dense_raise(&mut value, *index, *rank));
+            value[HEADER_LEN - 1] |= STALE;
+            let groups = raised.iter().map(|(index, _)| dense_group(&value, *index).0);
+            let mut writes: Vec<_> = groups.map(|at| (at, &value[at..at + 3])).collect();
+            writes.push((0, &value[..HEADER_LEN]));
+            // Each write is logged with the key.
+            if writes.len() * (key.name.len() + HEADER_LEN) > DENSE_LEN {
+                writes = vec![(0, &value[..])];
+            }
+            call.store.write_text(key, &writes)?;
         }
         call.reply.flag(!raised.is_empty());
         return Ok(());

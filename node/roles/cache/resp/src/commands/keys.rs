@@ -150,14 +150,8 @@ pub fn pexpiretime(call: &mut Call) -> Outcome {
 }
 
 pub fn rename(call: &mut Call) -> Outcome {
-    let (from, to) = (call.key(1), call.key(2));
-    if call.store.peek(from).is_none() {
+    if !call.store.rename(call.key(1), call.key(2)) {
         return Err(Refusal::NoKey);
-    }
-    if from != to
-        && let Some((object, expiry)) = call.store.take(from)
-    {
-        call.store.put_back(to, object, expiry);
     }
     call.reply.ok();
     Ok(())
@@ -168,11 +162,7 @@ pub fn renamenx(call: &mut Call) -> Outcome {
     if call.store.peek(from).is_none() {
         return Err(Refusal::NoKey);
     }
-    let is_free = call.store.peek(to).is_none();
-    if is_free && let Some((object, expiry)) = call.store.take(from) {
-        call.store.put_back(to, object, expiry);
-    }
-    call.reply.flag(is_free);
+    call.reply.flag(call.store.peek(to).is_none() && call.store.rename(from, to));
     Ok(())
 }
 
@@ -188,12 +178,7 @@ pub fn move_to(call: &mut Call) -> Outcome {
     if from == to {
         return Err(Refusal::text("ERR source and destination objects are the same"));
     }
-    let moves = call.store.peek(to).is_none();
-    let taken = if moves { call.store.take(from) } else { None };
-    call.reply.flag(taken.is_some());
-    if let Some((object, expiry)) = taken {
-        call.store.put_back(to, object, expiry);
-    }
+    call.reply.flag(call.store.peek(to).is_none() && call.store.rename(from, to));
     Ok(())
 }
 

@@ -219,11 +219,8 @@ pub fn append(call: &mut Call) -> Outcome {
     let (key, more) = (call.key(1), call.arg(2));
     let length = call.store.text(key)?.map_or(0, <[u8]>::len);
     may_have(call, length + more.len())?;
-    let length = call.store.edit_text(key, |text| {
-        text.extend_from_slice(more);
-        text.len()
-    })?;
-    call.reply.count(length);
+    call.store.write_text(key, &[(length, more)])?;
+    call.reply.count(length + more.len());
     Ok(())
 }
 
@@ -252,14 +249,8 @@ pub fn setrange(call: &mut Call) -> Outcome {
     }
     let end = offset.saturating_add(part.len());
     may_have(call, end)?;
-    let length = call.store.edit_text(key, |text| {
-        if text.len() < end {
-            text.resize(end, 0);
-        }
-        text[offset..end].copy_from_slice(part);
-        text.len()
-    })?;
-    call.reply.count(length);
+    call.store.write_text(key, &[(offset, part)])?;
+    call.reply.count(length.max(end));
     Ok(())
 }
 
