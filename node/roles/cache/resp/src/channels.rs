@@ -119,10 +119,20 @@ pub struct Channels {
     channels: HashMap<Name, BTreeMap<u64, Mailbox>>,
     patterns: BTreeMap<Name, BTreeMap<u64, Mailbox>>,
     pub subscribers: Subscribers,
+    pub totals: Totals,
+}
+
+/// The numbers of distinct names with a subscriber on any node.
+#[derive(Default)]
+pub struct Totals {
+    pub channels: usize,
+    pub shard_channels: usize,
+    pub patterns: usize,
 }
 
 impl Channels {
     pub fn listen(&mut self, client: u64, name: &[u8], is_pattern: bool, mailbox: &Mailbox) {
+        self.count_if_unused(name, is_pattern, 1);
         let listeners = if is_pattern {
             self.patterns.entry(name.into()).or_default()
         } else {
@@ -134,16 +144,27 @@ impl Channels {
 
     pub fn leave(&mut self, client: u64, name: &[u8], is_pattern: bool) {
         self.subscribers.changed(name, is_pattern);
-        if is_pattern {
-            if let Some(listeners) = self.patterns.get_mut(name) {
-                listeners.remove(&client);
-            }
-            self.patterns.retain(|_, listeners| !listeners.is_empty());
-        } else if let Some(listeners) = self.channels.get_mut(name) {
-            listeners.remove(&client);
-            if listeners.is_empty() {
-                self.channels.remove(name);
-            }
+        let listeners =
+            if is_pattern { self.patterns.get_mut(name) } else { self.channels.get_mut(name) };
+        if listeners.is_some_and(|it| it.remove(&client).is_some() && it.is_empty()) {
+            _ = if is_pattern { self.patterns.remove(name) } else { self.channels.remove(name) };
+            self.count_if_unused(name, is_pattern, -1);
+        }
+    }
+
+    /// Updates the totals: with 1 before a subscription is added, and -1 after one was removed.
+    pub fn count_if_unused(&mut self, name: &[u8], is_pattern: bool, change: isize) {
+        let (total, is_local) = if is_pattern {
+            (&mut self.totals.patterns, self.patterns.contains_key(name))
+        } else if name.starts_with(SHARDED) {
+            (&mut self.totals.shard_channels, self.channels.contains_key(name))
+        } else if name.starts_with(INTERNAL) {
+            return;
+        } else {
+            (&mut self.totals.channels, self.channels.contains_key(name))
+        };
+        if !is_local && !self.subscribers.contains(name, is_pattern) {
+            *total = total.saturating_add_signed(change);
         }
     }
 
@@ -190,11 +211,6 @@ impl Channels {
 
     pub fn listeners(&self, channel: &[u8]) -> usize {
         self.channels.get(channel).map_or(0, BTreeMap::len) + self.subscribers.of_channel(channel)
-    }
-
-    pub fn patterns(&self) -> usize {
-        let all = self.patterns.keys().map(|name| &**name).chain(self.subscribers.patterns());
-        all.collect::<BTreeSet<_>>().len()
     }
 
     /// The channels and patterns that clients of this node subscribe to.

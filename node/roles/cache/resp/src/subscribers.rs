@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::app::App;
-use crate::channels::BROADCAST;
+use crate::channels::{BROADCAST, Channels};
 use crate::directory::Scope;
 use crate::glob::matches;
 use crate::links::Purpose;
@@ -86,8 +86,26 @@ impl Subscribers {
         self.remote.values().flat_map(|counts| counts.channels.keys()).map(|name| &**name)
     }
 
-    pub fn patterns(&self) -> impl Iterator<Item = &[u8]> {
-        self.remote.values().flat_map(|counts| counts.patterns.keys()).map(|name| &**name)
+    pub fn contains(&self, name: &[u8], is_pattern: bool) -> bool {
+        let mut nodes = self.remote.values();
+        nodes.any(|it| if is_pattern { &it.patterns } else { &it.channels }.contains_key(name))
+    }
+}
+
+impl Channels {
+    fn set_remote_count(&mut self, node: NodeId, (is_pattern, name): Topic, count: usize) {
+        self.count_if_unused(&name, is_pattern, 1);
+        if let Some(known) = self.subscribers.remote.get_mut(&node) {
+            let names = if is_pattern { &mut known.patterns } else { &mut known.channels };
+            _ = if count == 0 { names.remove(&name) } else { names.insert(name.clone(), count) };
+        }
+        self.count_if_unused(&name, is_pattern, -1);
+    }
+
+    fn forget_node(&mut self, node: NodeId) {
+        let old = self.subscribers.remote.remove(&node).unwrap_or_default();
+        old.channels.keys().for_each(|name| self.count_if_unused(name, false, -1));
+        old.patterns.keys().for_each(|name| self.count_if_unused(name, true, -1));
     }
 }
 
@@ -187,17 +205,24 @@ pub async fn receive(shared: &Shared, app: &App, mut stream: MeshStream) -> io::
     let first = timeout(shared.limits.peer, peers::receive::<Update>(&mut stream));
     let Update { from, mut counts } = first.await??;
     let empty = Counts { stream: id, ..Counts::default() };
-    app.lock().channels.subscribers.remote.insert(from, empty);
+    {
+        let mut state = app.lock();
+        state.channels.forget_node(from);
+        state.channels.subscribers.remote.insert(from, empty);
+    }
+    let is_current = |channels: &Channels| {
+        channels.subscribers.remote.get(&from).is_some_and(|known| known.stream == id)
+    };
     let updates = async {
         loop {
             {
                 let mut state = app.lock();
-                let known = state.channels.subscribers.remote.get_mut(&from);
-                let Some(known) = known.filter(|known| known.stream == id) else { return Ok(()) };
+                if !is_current(&state.channels) {
+                    return Ok(());
+                }
                 let has_prefixes = counts.iter().any(|((_, name), _)| name.starts_with(BROADCAST));
-                for ((is_pattern, name), count) in counts {
-                    let names = if is_pattern { &mut known.patterns } else { &mut known.channels };
-                    _ = if count == 0 { names.remove(&name) } else { names.insert(name, count) };
+                for (topic, count) in counts {
+                    state.channels.set_remote_count(from, topic, count);
                 }
                 if has_prefixes {
                     state.update_remote_prefixes();
@@ -212,7 +237,9 @@ pub async fn receive(shared: &Shared, app: &App, mut stream: MeshStream) -> io::
         () = shared.until_down(from, POLL) => Ok(()),
     };
     let mut state = app.lock();
-    state.channels.subscribers.remote.retain(|_, counts| counts.stream != id);
+    if is_current(&state.channels) {
+        state.channels.forget_node(from);
+    }
     state.update_remote_prefixes();
     result
 }

@@ -1,6 +1,6 @@
 //! Blocked commands. One runs again when a key that it waits for has a value of the right type.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rung_cache::{Key, Kind, Value};
 use rung_proto::NodeId;
@@ -34,7 +34,8 @@ pub struct Waiter {
 #[derive(Default)]
 pub struct Waiters {
     all: BTreeMap<u64, Waiter>,
-    by_key: HashMap<OwnKey, Vec<u64>>,
+    /// The awaited type and the number of each command.
+    by_key: HashMap<OwnKey, BTreeSet<(u8, u64)>>,
     by_client: HashMap<ClientId, u64>,
     last: u64,
 }
@@ -42,6 +43,12 @@ pub struct Waiters {
 impl Waiters {
     pub fn len(&self) -> usize {
         self.all.len()
+    }
+
+    /// The oldest command, from a number on, that waits for a key to have this type.
+    fn first(&self, key: &OwnKey, kind: Kind, from: u64) -> Option<u64> {
+        let mut waiters = self.by_key.get(key)?.range((kind as u8, from)..=(kind as u8, u64::MAX));
+        waiters.next().map(|(_, number)| *number)
     }
 
     /// The number of a client's blocked command.
@@ -53,8 +60,16 @@ impl Waiters {
 impl State {
     /// Runs the commands that wait for a key that has changed.
     pub(crate) fn wake_waiters(&mut self, key: &OwnKey) {
-        for number in self.waiters.by_key.get(key).cloned().unwrap_or_default() {
-            self.try_again(number, Key::new(key.0, &key.1));
+        let name = Key::new(key.0, &key.1);
+        for kind in [Kind::Stream, Kind::List, Kind::SortedSet] {
+            let mut from = 0;
+            // Pops stop when the key is empty. Readers of a stream must also learn of its deletion.
+            while let Some(number) = self.waiters.first(key, kind, from)
+                && (kind == Kind::Stream || self.store.peek(name).map(Value::kind) == Some(kind))
+            {
+                self.try_again(number, name);
+                from = number + 1;
+            }
         }
     }
 
@@ -111,7 +126,11 @@ impl State {
         let number = self.waiters.last;
         for key in keys(&waiter) {
             self.store.observed.observe(Key::new(key.0, &key.1));
-            self.waiters.by_key.entry(key).or_default().push(number);
+            self.waiters
+                .by_key
+                .entry(key)
+                .or_default()
+                .insert((awaited_kind(waiter.spec) as u8, number));
         }
         self.waiters.by_client.insert(waiter.client, number);
         self.waiters.all.insert(number, waiter);
@@ -160,7 +179,7 @@ impl State {
         for key in keys(waiter) {
             self.store.observed.forget(Key::new(key.0, &key.1));
             if let Some(numbers) = self.waiters.by_key.get_mut(&key) {
-                numbers.retain(|it| *it != number);
+                numbers.remove(&(awaited_kind(waiter.spec) as u8, number));
                 if numbers.is_empty() {
                     self.waiters.by_key.remove(&key);
                 }

@@ -90,9 +90,9 @@ impl Report<'_> {
         self.field("evicted_keys", figures.evicted);
         self.field("keyspace_hits", figures.hits);
         self.field("keyspace_misses", figures.misses);
-        self.field("pubsub_channels", state.channels.names(false, None).len());
-        self.field("pubsub_patterns", state.channels.patterns());
-        self.field("pubsubshard_channels", state.channels.names(true, None).len());
+        self.field("pubsub_channels", state.channels.totals.channels);
+        self.field("pubsub_patterns", state.channels.totals.patterns);
+        self.field("pubsubshard_channels", state.channels.totals.shard_channels);
     }
 }
 

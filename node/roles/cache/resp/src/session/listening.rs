@@ -123,7 +123,7 @@ impl Session {
                     self.reply.count(state.channels.listeners(&target.registered(name)));
                 }
             }
-            b"numpat" => self.reply.count(state.channels.patterns()),
+            b"numpat" => self.reply.count(state.channels.totals.patterns),
             _ => self.help(args),
         }
     }
