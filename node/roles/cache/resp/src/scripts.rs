@@ -66,7 +66,7 @@ impl Scripts {
         self.sources.get(&hash).map(|source| &**source)
     }
 
-    pub fn sources(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn sources(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.sources.values().map(|source| &**source)
     }
 

@@ -163,6 +163,12 @@ impl Store {
         writes: &[(usize, impl AsRef<[u8]>)],
     ) {
         let Some(effects) = &mut self.effects else { return };
+        // Each effect repeats the key, so many of them can be larger than the whole string.
+        let ends = writes.iter().map(|(start, bytes)| start + bytes.as_ref().len());
+        let overhead = writes.len().saturating_sub(1) * (key.name.len() + 8);
+        if overhead > ends.fold(length.unwrap_or(0), usize::max) {
+            return self.record_put(key);
+        }
         if length.is_none() {
             Encoder(effects).code(PUT).key(key).number(0).code(STRING).number(0).bytes(&[]);
         }

@@ -170,7 +170,7 @@ impl Node {
         });
         let config = ReplicaConfig { app: "app".to_owned(), limit: MEMORY, seed: 7, journal };
         let replica = Replica::new(shard, config);
-        replica.set_format(rung_proto::FORMAT);
+        replica.set_format(rung_proto::format::FORMAT);
         let supervisor = supervise(&replica);
         Self { id, address, replica, supervisor, server, base }
     }

@@ -194,10 +194,6 @@ pub fn pfadd(call: &mut Call) -> Outcome {
             let groups = raised.iter().map(|(index, _)| dense_group(&value, *index).0);
             let mut writes: Vec<_> = groups.map(|at| (at, &value[at..at + 3])).collect();
             writes.push((0, &value[..HEADER_LEN]));
-            // Each write is logged with the key.
-            if writes.len() * (key.name.len() + HEADER_LEN) > DENSE_LEN {
-                writes = vec![(0, &value[..])];
-            }
             call.store.write_text(key, &writes)?;
         }
         call.reply.flag(!raised.is_empty());

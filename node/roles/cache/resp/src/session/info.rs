@@ -78,7 +78,7 @@ impl Report<'_> {
             self.field(&format!("{name}_human"), human(bytes));
         }
         self.field("maxmemory_policy", policy_name(config.policy));
-        self.field("number_of_cached_scripts", state.scripts.sources().count());
+        self.field("number_of_cached_scripts", state.scripts.sources().len());
     }
 
     fn stats(&mut self, state: &State) {
