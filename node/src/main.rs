@@ -3,6 +3,7 @@
 mod addresses;
 mod budget;
 mod edge;
+mod heap;
 mod log_writer;
 mod options;
 mod reserve;
@@ -285,6 +286,7 @@ async fn start(
     addresses::resolve(&mut start.settings, previous.as_ref()).await?;
     let (host, opening) = Host::start(&start, data, role_log).await?;
     let budget = budget::start(&host);
+    let heap = heap::spec(&host);
     let upgrades = Upgrades::open(&host, process.clone()).await;
     let state = host.control.watch_state();
     host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
@@ -300,7 +302,7 @@ async fn start(
     let restore = recovery.map(|recovery| recovery.spec(&backups));
     let node = Node::open(host, opening, roles).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
-    let actors = restore.into_iter().chain([budget, history, upgrades.spec()]).collect();
+    let actors = restore.into_iter().chain([budget, heap, history, upgrades.spec()]).collect();
     Ok((node, storage, upgrades, actors))
 }
 

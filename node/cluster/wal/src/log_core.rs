@@ -254,6 +254,8 @@ pub(crate) struct LogCore {
     look_for_sparse: bool,
     cache_order: VecDeque<(GroupId, u64)>,
     cached_entries: usize,
+    /// The first so many of `cache_order` precede the last [`LogCore::age_cache`].
+    aged_entries: usize,
     dead: Option<String>,
     pub closed: bool,
     /// Somebody makes segments in advance.
@@ -305,6 +307,7 @@ impl LogCore {
             look_for_sparse: true,
             cache_order: VecDeque::new(),
             cached_entries: 0,
+            aged_entries: 0,
             dead: None,
             closed: false,
             has_maker: false,

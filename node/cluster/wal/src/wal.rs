@@ -175,6 +175,12 @@ impl Wal {
         self.handle.shared.lock().stats()
     }
 
+    /// Drops the cached payloads that were written before the previous call. They are scattered
+    /// over the heap, and keep several times their size resident.
+    pub fn age_cache(&self) {
+        self.handle.shared.lock().age_cache();
+    }
+
     /// Injects a fault: no sync returns for this long.
     pub fn stall_syncs(&self, duration: Duration) {
         let until = self.handle.shared.stalled_until.lock();

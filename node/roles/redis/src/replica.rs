@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rung_heap::StoreSize;
 use rung_journal::{JournalError, Limits, Writer};
 use rung_proto::backlog::{Layout, Sample};
 use rung_proto::soft::RedisStatus;
@@ -44,6 +45,7 @@ struct Inner {
     format: AtomicU32,
     term: watch::Sender<Option<Arc<Term>>>,
     status: Mutex<RedisStatus>,
+    size: StoreSize,
 }
 
 /// Closes a term when dropped, also if the actor is stopped or panics.
@@ -62,7 +64,8 @@ impl Replica {
         let status = RedisStatus { app: config.app.clone(), loading: true, ..Default::default() };
         let (limit, status) = (AtomicUsize::new(config.limit), Mutex::new(status));
         let (format, term) = (AtomicU32::new(0), watch::Sender::new(None));
-        Self(Arc::new(Inner { config, shard, limit, format, term, status }))
+        let size = StoreSize::default();
+        Self(Arc::new(Inner { config, shard, limit, format, term, status, size }))
     }
 
     /// After a crash, it loads the log again.
@@ -124,7 +127,9 @@ impl Replica {
     }
 
     pub(crate) fn report(&self, change: impl FnOnce(&mut RedisStatus)) {
-        change(&mut self.0.status.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut status = self.0.status.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut status);
+        self.0.size.set(status.bytes as usize);
     }
 
     /// Waits until this replica executes commands.

@@ -2,6 +2,7 @@
 //! of old segments is won back.
 
 use bytes::Bytes;
+use rung_proto::GroupId;
 
 use super::{COPY_BYTES, CopyPlan, Group, Item, LogCore, SPARSE_FACTOR, Slot};
 use crate::group::{self, Write};
@@ -84,13 +85,28 @@ impl LogCore {
             || self.cache_order.len() > 2 * self.cached_entries + 1024
         {
             let Some((id, index)) = self.cache_order.pop_front() else { return };
-            let Some(group) = self.groups.get_mut(&id) else { continue };
-            let Some((_, last)) = group.written_range() else { continue };
-            let oldest = (last + 1).checked_sub(group.cached.len() as u64);
-            if oldest == Some(index) {
-                let payload = group.cached.pop_front();
-                self.uncache(payload);
-            }
+            self.evict(id, index);
+        }
+    }
+
+    /// See [`crate::Wal::age_cache`].
+    pub(crate) fn age_cache(&mut self) {
+        while self.aged_entries > 0
+            && let Some((id, index)) = self.cache_order.pop_front()
+        {
+            self.evict(id, index);
+        }
+        self.aged_entries = self.cache_order.len();
+    }
+
+    /// Drops the payload of an entry that has left `cache_order`.
+    fn evict(&mut self, id: GroupId, index: u64) {
+        self.aged_entries = self.aged_entries.saturating_sub(1);
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some((_, last)) = group.written_range() else { return };
+        if (last + 1).checked_sub(group.cached.len() as u64) == Some(index) {
+            let payload = group.cached.pop_front();
+            self.uncache(payload);
         }
     }
 

@@ -36,6 +36,19 @@ async fn what_was_written_is_there_after_a_restart() {
 }
 
 #[tokio::test]
+async fn aged_entries_leave_the_cache_and_are_read_from_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let (wal, _) = open_real(dir.path());
+    for (group, last) in [(ONE, 9), (TWO, 2)] {
+        wal.write(group, vec![append(1..=last)]).await.unwrap();
+        wal.age_cache();
+        assert_eq!(wal.stats().cached_bytes, last * "entry 1".len() as u64);
+    }
+    assert_eq!(wal.read(ONE, 9..10, usize::MAX).await.unwrap(), [entry(9, 1, "entry 9")]);
+    wal.close();
+}
+
+#[tokio::test]
 async fn a_second_opener_is_told_that_the_log_is_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open_real(dir.path());

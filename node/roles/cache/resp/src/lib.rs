@@ -49,7 +49,6 @@ mod socket;
 mod subscribers;
 mod table;
 mod top;
-mod trim;
 mod waiters;
 
 pub use app::Tell;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rung_cache::{Config, Figures, Policy};
+use rung_heap::StoreSize;
 use rung_net::{Counted, Listener, PoolConfig, Stream, WorkerPool};
 use rung_scram::{ScramVerifier, UserRecord, Users};
 use rung_transport::{Mesh, MeshStream, StreamKind};
@@ -31,7 +32,6 @@ pub use crate::server::primary::Primary;
 use crate::service::{CacheService, Protocol};
 use crate::session::Session;
 use crate::socket::Socket;
-use crate::trim::Trimmer;
 use crate::{connection, copies, scripts, subscribers};
 
 /// The version of Redis whose commands these are.
@@ -39,6 +39,8 @@ pub const REDIS_VERSION: &str = "7.0.15";
 /// How often expired keys are cleared away, and how soon again when there are more.
 const TEND: Duration = Duration::from_millis(250);
 const TEND_ON: Duration = Duration::from_millis(2);
+/// Tables and buffers outside the stores grow with them, by about this fraction.
+const UNCOUNTED_DIVISOR: usize = 50;
 /// A stream was not taken: there is no such app here, or no server.
 pub const CODE_REFUSED: u32 = 1;
 /// How long a stream waits for an app that this node does not know yet.
@@ -469,7 +471,7 @@ impl Drop for Server {
 
 /// Clears away what has expired, while nobody asks for it.
 async fn tend(shared: Arc<Shared>) {
-    let mut trimmer = Trimmer::new();
+    let size = StoreSize::default();
     loop {
         let apps = shared.apps.load_full();
         let (mut has_more, mut bytes) = (false, 0);
@@ -482,10 +484,9 @@ async fn tend(shared: Arc<Shared>) {
             state.sample_memory();
             bytes += state.store.own_memory();
         }
-        if let Some(holes) = trimmer.look(bytes).await {
-            for app in apps.values() {
-                app.lock().store.set_holes(holes, bytes);
-            }
+        size.set(bytes);
+        for app in apps.values() {
+            app.lock().store.set_holes(size.overhead() + bytes / UNCOUNTED_DIVISOR, bytes);
         }
         drop(apps);
         tokio::time::sleep(if has_more { TEND_ON } else { TEND }).await;
