@@ -55,6 +55,8 @@ install_tools() {
     # Their replies are compared with those of the cache.
     have redis-server || missing+=(redis-server)
     have memcached || missing+=(memcached)
+    # Counts the instructions of Redis commands.
+    have valgrind || missing+=(valgrind)
     # Its responses are compared with those of the queues.
     [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || missing+=(rabbitmq-server)
     # For the data of earlier releases.

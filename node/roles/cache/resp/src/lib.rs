@@ -16,6 +16,8 @@ mod arrivals;
 mod call;
 mod channels;
 mod commands;
+#[cfg(test)]
+mod complexity;
 mod connection;
 mod copies;
 mod counts;
