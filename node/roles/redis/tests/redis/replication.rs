@@ -90,8 +90,8 @@ async fn a_value_of_several_rows_survives_a_snapshot_of_several_commits() {
     let mut cluster = Cluster::start(small_journal()).await;
     let primary = cluster.announce().await;
     let mut client = cluster.client(primary).await;
-    client.call("SETRANGE large 2500000 end").await;
-    client.call("SETRANGE removed 4000000 end").await;
+    client.call(&format!("SET large {}end", "\0".repeat(2_500_000))).await;
+    client.call(&format!("SET removed {}", "x".repeat(4_000_000))).await;
     client.call("DEL removed").await;
     let replica = cluster.nodes[primary].replica.clone();
     while !(2_500_000..3_000_000).contains(&replica.status().log_bytes) {
