@@ -16,7 +16,8 @@ fn handled(cluster: &Cluster) -> (u64, Vec<u64>) {
             .filter(move |it| it.name.starts_with(prefix))
             .map(|it| it.handled)
     };
-    let stores = ["replica:", "scrubber", "bucket:", "broker:"].into_iter().flat_map(counts);
+    let stores =
+        ["replica:", "scrubber", "compactor", "bucket:", "broker:"].into_iter().flat_map(counts);
     (counts("host").sum(), stores.collect())
 }
 
@@ -34,6 +35,6 @@ fn the_actors_of_idle_stores_handle_few_messages() {
         let (start, before) = handled(&cluster);
         let (_, after) =
             until("two samples", SOON, || Some(handled(&cluster)).filter(|it| it.0 >= start + 2));
-        before.len() == 10 && before.iter().zip(after).all(|(before, after)| after <= before + 4)
+        before.len() == 14 && before.iter().zip(after).all(|(before, after)| after <= before + 4)
     });
 }

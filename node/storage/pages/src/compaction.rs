@@ -6,7 +6,7 @@
 mod free_list;
 mod node;
 
-use self::free_list::FreeList;
+use self::free_list::{FREE_COUNT, FreeList};
 use self::node::{Link, Node, Target};
 use crate::error::PagesError;
 use crate::overlay::Overlay;
@@ -50,7 +50,29 @@ struct Level {
     unmerged: usize,
 }
 
+/// How the bytes of a database file divide into used and free pages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FileUsage {
+    pub used: u64,
+    /// Writes take these before the file grows.
+    pub free: u64,
+}
+
 impl PageStore {
+    /// Reads the file's header, including the commits in flight.
+    ///
+    /// # Errors
+    /// The header cannot be read.
+    pub fn file_usage(&self) -> Result<FileUsage, PagesError> {
+        self.usable()?;
+        let mut header = [0; PAGE_BYTES];
+        let read = self.images.read(1, self.index.place(1), &mut header);
+        read.map_err(PagesError::io("read the header of", &self.files.main))?;
+        let bytes = |pages| u64::from(pages) * PAGE_BYTES as u64;
+        let free = bytes(read_u32(&header, FREE_COUNT));
+        Ok(FileUsage { used: bytes(self.index.size).saturating_sub(free), free })
+    }
+
     /// Commits the next step of a compaction, which writes about `pages` pages. The commit must be
     /// [captured](Self::capture) like one of the writer. Returns `None` after the last step.
     ///

@@ -60,7 +60,7 @@ use rung_sqlite as _;
 pub use apply::Outcome;
 pub use capture::{Captured, Parts};
 pub use checkpoint::Checkpoint;
-pub use compaction::Compaction;
+pub use compaction::{Compaction, FileUsage};
 pub use disk::Disk;
 pub use draft::draft_bytes;
 pub use entry::{Entry, EntryError, MAX_PART_BYTES, MAX_PART_PAGES, MAX_PARTS, Part};

@@ -18,6 +18,7 @@ mod ancestry;
 mod archive;
 mod backup;
 mod changes;
+pub mod compactor;
 mod directory;
 pub mod findings;
 mod group;

@@ -1,6 +1,6 @@
 //! The actor of one replica: it opens, closes, recovers and deletes the replica, changes the
-//! members of the group while it is the primary, and supervises its archiver, uploader and
-//! scrubber.
+//! members of the group while it is the primary, and supervises its archiver, uploader,
+//! scrubber and compactor.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::offsite::ReplicaBackup;
 use crate::reconcile::{Observed, Placement, placement, shard_of, switched};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
-use crate::{archive, group, recover, scrub};
+use crate::{archive, compactor, group, recover, scrub};
 
 /// A recovery may be copying the whole database, and no successor may start before it has ended.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -89,6 +89,7 @@ struct OpenShard {
     archiver: Option<(ArchiveSetting, Child)>,
     analyzer: Option<Child>,
     backup: ReplicaBackup,
+    _compactor: Child,
     _role_changes: Task<()>,
     _activity: Task<()>,
 }
@@ -133,7 +134,7 @@ impl Actor for ReplicaActor {
             if let Some(open) = &mut self.open {
                 cx.spawn(open.stop_archiver());
             }
-            self.open = shard.map(|shard| OpenShard::new(&self.storage, shard, &self.wake));
+            self.open = shard.map(|shard| OpenShard::new(&self.storage, shard, &self.wake, cx));
         }
         if let Some(open) = &mut self.open {
             open.step.take_if(|step| step.is_finished());
@@ -273,7 +274,12 @@ async fn report_activity(
 }
 
 impl OpenShard {
-    fn new(storage: &Storage, shard: Shard, wake: &watch::Sender<()>) -> Self {
+    fn new(
+        storage: &Storage,
+        shard: Shard,
+        wake: &watch::Sender<()>,
+        cx: &Context<ReplicaMessage>,
+    ) -> Self {
         let activity =
             report_activity(shard.group().status(), [wake.clone(), storage.activity.clone()]);
         let (mut state, replicas) = (shard.state(), storage.replicas.clone());
@@ -285,6 +291,7 @@ impl OpenShard {
             }
         });
         Self {
+            _compactor: cx.child(compactor::spec(storage, &shard)),
             shard,
             step: None,
             archiver: None,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rung_pages::Compaction;
+use rung_pages::{Compaction, FileUsage};
 use rung_sql::Written;
 
 use crate::changes::Changed;
@@ -10,8 +10,21 @@ use crate::desk::Waiting;
 use crate::error::ShardError;
 use crate::job::{Answer, Reply};
 use crate::outbox::Commit;
+use crate::shard::Shard;
 use crate::token::Token;
 use crate::writer::Writer;
+
+impl Shard {
+    /// Reads one page from disk. Returns `None` instead of waiting for a commit or a checkpoint.
+    pub fn file_usage(&self) -> Option<FileUsage> {
+        let store = self.core().store_at_once()?;
+        let (usage, load) = (store.file_usage().ok(), store.load());
+        drop(store);
+        // The log's task skips this while the store is locked, and no later entry may follow.
+        self.core().note_load(&load);
+        usage
+    }
+}
 
 impl Writer {
     pub fn compact(

@@ -72,6 +72,10 @@ pub(crate) enum Written {
 }
 
 impl Job {
+    pub fn is_compaction(&self) -> bool {
+        matches!(self.kind, JobKind::Compact(..))
+    }
+
     /// A job, and how far it is, for the one who waits for it.
     pub fn new(until: Instant, cancel: &Cancel, kind: JobKind) -> (Self, Stage) {
         let stage = Stage::default();

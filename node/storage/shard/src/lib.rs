@@ -74,7 +74,7 @@ pub use former::{Former, FormerError};
 pub use interactive::WriteTransaction;
 pub use job::Verdict;
 pub use read::{ReadLevel, ReadTransaction};
-pub use rung_pages::Compaction;
+pub use rung_pages::{Compaction, FileUsage};
 pub use scrub::{ScrubPart, Unread};
 pub use shard::Shard;
 pub use status::{CopyState, ShardStatus, Stop};

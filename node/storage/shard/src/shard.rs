@@ -466,6 +466,7 @@ impl Shard {
     }
 
     /// Commits a step of a compaction, which writes about `bytes`. Returns `None` after the last.
+    /// It ignores [`Shard::keep_room`], so the caller must check the free disk space.
     ///
     /// # Errors
     /// As [`Shard::write`]. The step can be repeated after any of them.
@@ -475,7 +476,7 @@ impl Shard {
         bytes: usize,
         deadline: Duration,
     ) -> Result<Option<Compaction>, ShardError> {
-        self.check_room()?;
+        self.stop_if_damaged()?;
         let (reply, answer) = oneshot::channel();
         let kind = JobKind::Compact(progress, bytes / PAGE_BYTES, reply);
         self.submit(Instant::now() + deadline, &Cancel::new(), kind, answer).await

@@ -3,9 +3,6 @@
 //! A step can wait long for another shard. Separate actors keep that from delaying the reports by
 //! which all nodes find the rows of the other shards.
 
-mod compactor;
-mod pace;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -19,10 +16,9 @@ use rung_proto::soft::ShardStatus;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use rung_sql::sharding::SlotSet;
 use rung_sql::{SqlError, SqlState};
+use rung_storage::compactor::{Compactor, Pace};
 use tokio::sync::watch;
 
-use self::compactor::Compactor;
-use self::pace::Pace;
 use crate::DbRole;
 use crate::shards::reported_bytes;
 
@@ -107,6 +103,7 @@ impl Supervisor {
                 balanced: None,
                 reported_at: Instant::now() - POLL,
                 pace: Pace::default(),
+                given: 0,
                 compactor: Compactor::default(),
                 next_step: cx.timer(|| Step),
             }
@@ -125,6 +122,8 @@ struct Rebalancer {
     balanced: Option<BalancedStep>,
     reported_at: Instant,
     pace: Pace,
+    /// The slots that have left since the last compaction. Their pages are sparse, but not free.
+    given: usize,
     compactor: Compactor,
     next_step: Timer,
 }
@@ -193,7 +192,7 @@ impl Rebalancer {
         let kept = keeper.step(&wanted(database)).await;
         let mut pause = None;
         if let given @ 1.. = keeper.take_given() {
-            self.compactor.record_given(given);
+            (self.given, self.compactor) = (self.given + given, Compactor::default());
             pause = Some(self.pace.record(at.elapsed())).filter(|_| kept.is_ok());
         }
         // A report wakes the reconcile loops of every node. Statements find moved rows without it.
@@ -207,7 +206,8 @@ impl Rebalancer {
             ShardStatus { slots: keeper.slots().to_string(), bytes, ..status(&self.id, kept) };
         if status.misplaced == 0 && status.problem.is_none() {
             self.pace = Pace::default();
-            status.is_compacting = self.compactor.is_due(keeper.slots().len());
+            status.is_compacting = (1..=self.given * 16).contains(&keeper.slots().len())
+                && !self.compactor.has_failed();
             if !status.is_compacting {
                 self.balanced = Some(BalancedStep { at, inputs, unchanged_since });
             }
@@ -218,10 +218,14 @@ impl Rebalancer {
             return pause;
         }
         let replica = self.role.storage.replica(group)?.shard?;
-        if let Err(error) = self.compactor.run(&replica, Instant::now() + POLL).await {
-            let (database, shard) = &self.id;
-            tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
-            return None;
+        match self.compactor.run(&self.role.storage, &replica, Instant::now() + POLL).await {
+            Ok(true) => self.given = 0,
+            Ok(false) => {}
+            Err(error) => {
+                let (database, shard) = &self.id;
+                tracing::warn!(role = "db", database, shard, %error, "cannot compact a split shard");
+                return None;
+            }
         }
         Some(Duration::ZERO)
     }

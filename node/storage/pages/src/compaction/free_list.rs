@@ -9,7 +9,7 @@ use crate::page::{PAGE_BYTES, PENDING_BYTE_PAGE};
 
 /// Offsets in the file header.
 const FIRST_TRUNK: usize = 32;
-const FREE_COUNT: usize = 36;
+pub(super) const FREE_COUNT: usize = 36;
 /// Each range of this many pages gets its own trunk, so that a step changes few of them.
 const TRUNK_SPAN: usize = 1000;
 

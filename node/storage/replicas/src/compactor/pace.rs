@@ -12,7 +12,7 @@ const MAX_BYTES: usize = 1 << 20;
 const TARGET_WORK: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-pub(super) struct Pace {
+pub struct Pace {
     bytes: usize,
     fastest: Duration,
 }
@@ -24,12 +24,12 @@ impl Default for Pace {
 }
 
 impl Pace {
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the pause after a step that took this long.
-    pub(super) fn record(&mut self, elapsed: Duration) -> Duration {
+    pub fn record(&mut self, elapsed: Duration) -> Duration {
         self.fastest = self.fastest.min(elapsed);
         let work = elapsed - self.fastest;
         let is_quick = work < TARGET_WORK.max(self.fastest);
