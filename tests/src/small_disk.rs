@@ -44,6 +44,18 @@ impl SmallDisk {
         }
     }
 
+    /// Takes all free space but this much.
+    ///
+    /// # Panics
+    /// When that cannot be done.
+    pub fn leave(&self, mebibytes: u64) {
+        let disk = rustix::fs::statvfs(&self.place).expect("the free space");
+        let bytes = disk.f_bavail * disk.f_frsize - (mebibytes << 20);
+        let filler = File::create(self.filler()).expect("a file");
+        rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, bytes)
+            .expect("space");
+    }
+
     /// Gives the space back.
     ///
     /// # Panics

@@ -95,6 +95,7 @@ mod services;
 mod shard_restore;
 mod shards;
 mod shared_directories;
+mod space;
 mod sql_clients;
 mod start_errors;
 mod storage_faults;

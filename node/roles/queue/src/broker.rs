@@ -33,7 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct BrokerConfig {
     /// Where the store's files are: publishing waits before that disk is full.
     pub dir: PathBuf,
-    /// So much is kept free there, in bytes.
+    /// The bytes that even an empty queue leaves free there. Uploads stop at the same amount.
     pub keep_free: u64,
     /// What jobs in queues that are not durable may take, in bytes.
     pub memory: usize,

@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use rung_runtime::TaskSet;
-use rung_shard::{Cancel, CopyState, Length, ReadLevel, Shard, ShardError, Turn, Verdict};
+use rung_shard::{
+    Cancel, CopyState, FileUsage, Length, ReadLevel, Shard, ShardError, Turn, Verdict,
+};
 use rung_sql::Executor;
 use tokio::sync::{mpsc, watch};
 
@@ -91,7 +93,9 @@ pub(crate) async fn lead(
         links,
         links_opened: 0,
         listeners,
-        look: None,
+        // At once, so that a failover does not unblock the publishers.
+        look: Some(Instant::now()),
+        file: FileUsage::default(),
     };
     status.send_replace(leader.status());
     let done = tokio::select! {
@@ -134,6 +138,8 @@ struct Led<'a> {
     /// One task for each link.
     listeners: TaskSet,
     look: Option<Instant>,
+    /// The last successful sample.
+    file: FileUsage,
 }
 
 impl Led<'_> {
@@ -214,7 +220,8 @@ impl Led<'_> {
         if *self.look.get_or_insert(now + LOOK) > now {
             return;
         }
-        leader.set_blocked(room::why_blocked(self.config, leader.in_memory));
+        self.file = self.shard.file_usage().unwrap_or(self.file);
+        leader.set_blocked(room::why_blocked(self.config, leader.in_memory, self.file));
         self.look = leader.blocked.is_some().then_some(now + LOOK);
         let news = leader.status();
         status.send_if_modified(|known| {

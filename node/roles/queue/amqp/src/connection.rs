@@ -77,6 +77,7 @@ async fn serve_session(shared: Arc<Shared>, socket: Socket, entry: Entry) {
         sent_at: now,
         stuck_since: None,
         published: 0,
+        is_deferred: false,
     };
     connection.run().await;
     drop(place);
@@ -210,6 +211,8 @@ struct Connection {
     stuck_since: Option<Instant>,
     /// Messages since the last yield.
     published: u64,
+    /// Whether the next frame is a message that waits until publishing is unblocked.
+    is_deferred: bool,
 }
 
 /// Why a connection ends.
@@ -280,13 +283,22 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        self.broker.session.may_read() && self.memory.is_free()
+        !self.is_deferred && self.broker.session.may_read() && self.memory.is_free()
+    }
+
+    /// A closed connection is read to its end, so that it does not count toward the limit forever.
+    fn defer_publish(&mut self) -> bool {
+        self.is_deferred = self.socket.has_publish_next()
+            && self.broker.session.defer_publish()
+            && !self.socket.is_closed();
+        self.is_deferred
     }
 
     /// Takes in what the client has sent, as far as there is room for it.
     fn take_frames(&mut self) -> Result<(), End> {
         let mut published = 0;
-        while self.may_read()
+        while !self.defer_publish()
+            && self.may_read()
             && let Some(frame) = take_frame(&mut self.socket.input, self.frame_max)?
         {
             published += u64::from(frame.is_publish());
@@ -305,7 +317,7 @@ impl Connection {
             // Its signs of life are not read.
             self.heard_at = now;
         }
-        let mut wake = if self.memory.is_free() { now + REST } else { now + LOOK };
+        let mut wake = now + if self.memory.is_free() && !self.is_deferred { REST } else { LOOK };
         let output = &mut self.broker.session.output;
         if let Some(heartbeat) = self.heartbeat {
             if now >= self.heard_at + 2 * heartbeat {

@@ -82,6 +82,11 @@ impl Hands {
         is_taken
     }
 
+    /// Whether the process has an unacknowledged job on any of its connections.
+    pub fn process_has_jobs(&self) -> bool {
+        *self.instance.jobs.borrow() > 0
+    }
+
     /// So many jobs are out of its hands.
     pub fn release(&mut self, count: usize) {
         if count > 0 {

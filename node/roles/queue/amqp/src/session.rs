@@ -345,6 +345,19 @@ impl Session {
         !waits && !self.log.is_full() && self.output.len() < MAX_OUTPUT
     }
 
+    /// Whether the client's next message must stay unread, in which case the client is notified.
+    /// A worker is exempt, because it may have to publish to finish a job and shrink the backlog.
+    pub fn defer_publish(&mut self) -> bool {
+        let is_deferred = self.blocked.is_some()
+            && !self.hands.as_ref().is_some_and(Hands::process_has_jobs)
+            && self.channels.values().all(|channel| channel.unsettled().next().is_none());
+        if is_deferred {
+            self.has_published = true;
+            self.tell_blocked();
+        }
+        is_deferred
+    }
+
     /// Bytes of messages that are not confirmed.
     pub fn unconfirmed_bytes(&self) -> usize {
         self.log.bytes()

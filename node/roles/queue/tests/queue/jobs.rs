@@ -277,7 +277,7 @@ async fn large_messages_pass_and_larger_ones_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn publishing_waits_and_is_refused_when_memory_is_full() {
-    let node = Node::start_with(|config| config.memory = 100_000).await;
+    let node = Node::start_with(|config| config.memory = 85_000).await;
     let mut client = Client::connect(node.broker(), 1).await;
     let transient = crate::client::declaration("events", (false, false, false), &[]);
     client.ask(transient).await.unwrap();

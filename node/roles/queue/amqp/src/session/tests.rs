@@ -185,6 +185,18 @@ fn only_publishers_are_told_that_publishing_waits() {
 }
 
 #[test]
+fn a_worker_may_publish_while_others_are_blocked() {
+    let mut session = session();
+    consume(&mut session, "jobs");
+    answer_all(&mut session);
+    assert!(!session.defer_publish());
+    say(&mut session, FromBroker::Blocked { why: "full".into() });
+    assert!(session.defer_publish());
+    deliver(&mut session, job(1));
+    assert!(!session.defer_publish());
+}
+
+#[test]
 fn a_refused_message_ends_its_channel_and_its_confirm_is_not_told() {
     let mut session = session();
     confirm_select(&mut session);

@@ -4,6 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::FutureExt;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::encode::Output;
@@ -41,6 +43,17 @@ pub struct Socket {
 impl Socket {
     pub fn new(stream: TcpStream) -> Self {
         Self { stream, input: BytesMut::new() }
+    }
+
+    /// Whether the input begins with the method frame of a `basic.publish`.
+    pub fn has_publish_next(&self) -> bool {
+        matches!(self.input[..], [1, _, _, _, _, _, _, 0, 60, 0, 40, ..])
+    }
+
+    /// Whether the client has closed the connection. Some of its data may be unread.
+    pub fn is_closed(&self) -> bool {
+        let ready = self.stream.ready(Interest::READABLE).now_or_never();
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 
     /// Waits until more has come, and reads it. It may be given up at any time.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
+mod alarms;
 mod blocking;
 mod client;
 mod cluster;
