@@ -3,6 +3,7 @@
 use rung_tests::app::Hello;
 use rung_tests::check::rows;
 use rung_tests::cluster::SOON;
+use rung_tests::sql::SqlClient;
 use rung_tests::workload::{Mix, Workload, make_tables, on_door, read_rows};
 use rung_tests::{Cluster, eventually};
 
@@ -44,5 +45,30 @@ fn pooling_serves_more_clients_than_the_server_through_a_promotion_and_a_failove
     assert_eq!(rows::check(&records, &read_rows(&survivor.write).unwrap()).faults, []);
     for doors in doors.iter().filter(|doors| doors.write.node != *next) {
         assert!(read_rows(&doors.read).unwrap().len() >= 200);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_busy_node_gets_the_sessions_that_the_others_do_not_use() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    let web = "[db]\nengine = 'postgres'\npool = 'transaction'";
+    cluster.deploy_hello(&Hello { instances: 1, web, ..Hello::default() });
+    cluster.wait_serving(APP, 2);
+    cluster.ctl(&["db", "set", APP, "max_connections=48"]).expect(0);
+    // An equal share is 12. The second node needs some of the first one's idle sessions.
+    for (node, transactions) in [("n1", 32), ("n2", 16)] {
+        let door = cluster.doors(node, APP).write;
+        let opened = on_door(&door, async |_| {
+            let mut clients =
+                Vec::from_iter((0..transactions).map(|_| SqlClient::new(door.clone())));
+            for statement in ["BEGIN; SELECT 1", "COMMIT"] {
+                for client in &mut clients {
+                    client.rows(statement).await?;
+                }
+            }
+            Ok(())
+        });
+        opened.unwrap();
     }
 }

@@ -233,6 +233,29 @@ pub struct SessionUse {
     pub max: u32,
 }
 
+/// A budget of PostgreSQL sessions that the pools of all nodes share.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PoolKind {
+    Transactions,
+    ReplicaReads,
+}
+
+/// A node's claim on such a budget.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PoolDemand {
+    pub database: String,
+    pub kind: PoolKind,
+    pub wanted: usize,
+    /// Sessions beyond the node's share, which close when their transactions end.
+    pub excess: usize,
+}
+
+impl PoolDemand {
+    /// The cluster format whose nodes report it.
+    pub const FORMAT: u32 = 20;
+}
+
 /// A fault of a node's disk or data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StorageFault {
@@ -296,6 +319,8 @@ pub struct NodeSoftState {
     pub loads: Vec<AppLoad>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sessions: Vec<SessionUse>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool_demands: Vec<PoolDemand>,
     /// The major versions of PostgreSQL that the machine has, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postgres: Vec<u32>,
@@ -402,6 +427,7 @@ impl NodeSoftState {
             backlogs: Vec::new(),
             loads: Vec::new(),
             sessions: Vec::new(),
+            pool_demands: Vec::new(),
             postgres: Vec::new(),
             citus: Vec::new(),
             postgres_servers: Vec::new(),

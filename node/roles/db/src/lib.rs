@@ -36,7 +36,9 @@ mod wire;
 pub use heat::{Heat, HotKey};
 pub use limits::Limits;
 pub use link::parse_link;
-pub use postgres::{PostgresPlace, PostgresPlaces, ReadTargets, server_header, shard_header};
+pub use postgres::{
+    PoolLoad, PostgresPlace, PostgresPlaces, ReadTargets, server_header, shard_header,
+};
 pub use rung_shard::{Copy, Database, Directory, ShardPlace};
 pub use server::{Server, ServerConfig, ServerError};
 pub use session::Freshness;

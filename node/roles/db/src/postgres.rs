@@ -38,6 +38,7 @@ mod streams;
 
 use cancel::{cancel, is_still_serving};
 use outlived::Outlived;
+pub use pool::PoolLoad;
 pub(crate) use pooled::PooledClient;
 use progress::{Progress, Way};
 pub use reads::ReadTargets;

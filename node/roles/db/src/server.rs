@@ -14,6 +14,7 @@ use rung_net::{Listener, PoolConfig, Service, WorkerPool};
 use rung_postgres::CancelKey;
 use rung_proto::NodeId;
 use rung_proto::format::FORMAT;
+use rung_proto::soft::PoolKind;
 use rung_shard::{Directory, Shard};
 use rung_transport::{Mesh, MeshStream, PeerIdentity, StreamKind};
 use socket2::{SockRef, TcpKeepalive};
@@ -25,7 +26,7 @@ use crate::backend::Cancellation;
 use crate::heat::Heat;
 use crate::kept::{AllNews, Answers, Kept};
 use crate::limits::Limits;
-use crate::postgres::{PostgresPlaces, ProgressOfAll};
+use crate::postgres::{PoolLoad, PostgresPlaces, ProgressOfAll};
 use crate::rows::Spool;
 use crate::spread::Catalogs;
 use crate::statistics::{Statistics, count};
@@ -371,6 +372,17 @@ impl Server {
     /// Enables transaction pooling for new clients of these PostgreSQL databases.
     pub fn set_pool_sizes(&self, sizes: HashMap<String, usize>) {
         self.shared.pool_sizes.store(Arc::new(sizes));
+    }
+
+    /// Overrides the size of a database's pools, or ends that with `None`, and samples their use.
+    pub fn resize_pools(&self, database: &str, kind: PoolKind, share: Option<usize>) -> PoolLoad {
+        let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let progress = all.get(database).cloned();
+        drop(all);
+        progress.map_or_else(PoolLoad::default, |progress| match kind {
+            PoolKind::Transactions => progress.pools.resize(share),
+            PoolKind::ReplicaReads => progress.replicas.resize(share),
+        })
     }
 
     /// The sessions on a database's primary that pass through this node: all, if it is here.

@@ -141,6 +141,7 @@ impl NodeRole for DbRole {
             self.postgres.actor(),
             self.postgres.upgrade_actor(),
             port::spec(&self),
+            pooling::spec(&self),
             rebalance::spec(&self),
         ];
         let usage = usage::spec(&self.storage, Arc::<Self>::clone(&self));

@@ -1,5 +1,8 @@
 //! Sizes the pools of PostgreSQL sessions, and reports when sessions run short.
 
+mod actor;
+mod budget;
+
 use std::collections::HashMap;
 
 use rung_control_plane::State;
@@ -10,21 +13,23 @@ use rung_host::limits::Usage;
 use rung_proto::api::{Finding, Severity};
 use rung_proto::soft::{LimitStatus, SessionUse};
 
+pub use self::actor::spec;
+use self::budget::Budget;
+
 const DEFAULT_MAX_CONNECTIONS: usize = 200;
-const MAX_DEFAULT_POOL_SIZE: usize = 50;
 
 fn max_connections(database: &DatabaseRecord) -> usize {
     let setting = database.postgres.settings.get("max_connections");
     setting.and_then(|value| value.parse().ok()).unwrap_or(DEFAULT_MAX_CONNECTIONS)
 }
 
-/// This node's pool size for each database whose app enables pooling.
+/// This node's pool size for each database whose app enables pooling. The actor `pools` overrides
+/// the default sizes.
 pub fn sizes(state: &State) -> HashMap<String, usize> {
     let size = |database: &DatabaseRecord| {
         let pool = state.apps.get(&database.name)?.manifest()?.db?.pool?;
-        // A quarter remains for pinned clients and for the nodes' own sessions.
-        let share = max_connections(database) * 3 / 4 / state.nodes.len().max(1);
-        let size = pool.size.map_or(share.clamp(2, MAX_DEFAULT_POOL_SIZE), usize::from);
+        let share = Budget::transactions(max_connections(database)).equal_share(state.nodes.len());
+        let size = pool.size.map_or(share, usize::from);
         Some((database.name.clone(), size))
     };
     state.sql_databases().filter_map(size).collect()
@@ -56,7 +61,7 @@ pub fn pinned(node: &str, state: &State, server: &Server) -> Vec<Finding> {
     let describe = |database: &DatabaseRecord| {
         let (name, pins) = (&database.name, server.pinned_clients(&database.name));
         let total = pins.iter().map(|(_, count)| *count).reduce(|all, more| all + more)?;
-        let is_many = total * 4 * state.nodes.len() >= max_connections(database);
+        let is_many = total * 4 * state.nodes.len().min(3) >= max_connections(database);
         let reasons = Vec::from_iter(pins.iter().map(|(why, count)| format!("{count} with {why}")));
         let message = format!("pinned clients of {name} on {node}: {}", reasons.join(", "));
         let severity = if is_many { Severity::Warning } else { Severity::Ok };

@@ -69,8 +69,28 @@ struct Waiter<S: Session> {
     grant: oneshot::Sender<Slot<S>>,
 }
 
+/// The use of a pool.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PoolLoad {
+    /// The most clients that held or awaited a session at once since the previous sample.
+    pub peak: usize,
+    /// Sessions that are lent beyond the pool's size.
+    pub excess: usize,
+}
+
+impl PoolLoad {
+    /// Combines pools on different servers, which each have the whole budget.
+    pub(super) fn max(self, other: Self) -> Self {
+        Self { peak: self.peak.max(other.peak), excess: self.excess.max(other.excess) }
+    }
+}
+
 struct State<S: Session> {
     size: usize,
+    /// Overrides the size that requests specify.
+    share: Option<usize>,
+    /// See [`PoolLoad::peak`].
+    peak: usize,
     /// Slots that are lent, plus idle sessions.
     used: usize,
     /// With the time of their release, oldest first.
@@ -80,6 +100,10 @@ struct State<S: Session> {
 }
 
 impl<S: Session> State<S> {
+    fn clients(&self) -> usize {
+        self.used - self.idle.len() + self.waiters.len()
+    }
+
     fn next_waiter(&mut self, session: Option<&PooledSession<S>>) -> Option<Waiter<S>> {
         let cutoff = self.waiters.front()?.since + MAX_OVERTAKE.0;
         let best = session.and_then(|session| {
@@ -97,7 +121,15 @@ pub struct Pool<S: Session>(Mutex<State<S>>);
 impl<S: Session> Default for Pool<S> {
     fn default() -> Self {
         let (idle, waiters) = Default::default();
-        Self(Mutex::new(State { size: 0, used: 0, idle, waiters, has_sweeper: false }))
+        Self(Mutex::new(State {
+            size: 0,
+            share: None,
+            peak: 0,
+            used: 0,
+            idle,
+            waiters,
+            has_sweeper: false,
+        }))
     }
 }
 
@@ -131,6 +163,23 @@ impl<S: Session> Pool<S> {
         state.idle.is_empty() && state.used >= state.size.max(1)
     }
 
+    /// Applies the node's share of a budget: closes the idle sessions beyond it, or admits waiting
+    /// clients. With `None`, the next request specifies the size again.
+    pub fn resize(self: &Arc<Self>, share: Option<usize>) -> PoolLoad {
+        let mut state = self.state();
+        (state.share, state.size) = (share, share.unwrap_or(state.size));
+        while state.used > state.size && state.idle.pop_front().is_some() {
+            state.used -= 1;
+        }
+        let peak = std::mem::take(&mut state.peak).max(state.clients());
+        let load = PoolLoad { peak, excess: state.used.saturating_sub(state.size) };
+        let admitted = state.waiters.len().min(state.size.saturating_sub(state.used));
+        state.used += admitted;
+        drop(state);
+        (0..admitted).for_each(|_| self.release(None));
+        load
+    }
+
     /// Requests a slot. It may come without a session, or with one that must be replaced. While
     /// the pool can grow, a session with a `preference` of zero is not used.
     pub fn request(
@@ -141,7 +190,9 @@ impl<S: Session> Pool<S> {
     ) -> oneshot::Receiver<Slot<S>> {
         let ((grant, granted), thread) = (oneshot::channel(), thread::current().id());
         let mut state = self.state();
+        let size = state.share.unwrap_or(size);
         state.size = size;
+        state.peak = state.peak.max(state.clients() + 1);
         let idle = state.idle.iter().map(|(session, _)| session).enumerate();
         let suitable = idle.filter(|(_, it)| Arc::ptr_eq(&it.profile, profile));
         let best = suitable.max_by_key(|(_, it)| (preference(&it.session), it.thread == thread));

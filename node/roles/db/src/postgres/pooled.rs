@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
-use super::pool::{Pool, PooledSession, Profile, Session, Slot, shared_parameters};
+use super::pool::{Pool, PoolLoad, PooledSession, Profile, Session, Slot, shared_parameters};
 use super::progress::Progress;
 use super::reads::Router;
 use super::{
@@ -72,6 +72,10 @@ impl Pools {
             profiles.insert(startup, Arc::downgrade(&profile));
             profile
         })
+    }
+
+    pub fn resize(&self, share: Option<usize>) -> PoolLoad {
+        self.primary.resize(share).max(self.replica.resize(share))
     }
 
     fn pin(&self, tie: Tie) -> Arc<()> {

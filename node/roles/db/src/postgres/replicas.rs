@@ -9,7 +9,7 @@ use rung_postgres::{Connection, Startup};
 use rung_proto::api::ReplicaReads;
 use rung_proto::{GroupId, NodeId};
 
-use super::pool::{Pool, Profile, Session, Slot};
+use super::pool::{Pool, PoolLoad, Profile, Session, Slot};
 use super::reads::ReadTargets;
 use super::{PRIMARY_OF, REPLICA_OF, place_of, reach};
 use crate::server::Shared;
@@ -77,6 +77,8 @@ impl Replica {
 #[derive(Default)]
 struct State {
     replicas: HashMap<Server, Replica>,
+    /// Overrides [`ReadTargets::max_sessions`].
+    share: Option<usize>,
     turn: usize,
     /// `None` counts the queries that replicas served.
     counts: BTreeMap<Option<Reason>, u64>,
@@ -92,6 +94,13 @@ pub struct Replicas {
 impl Replicas {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn resize(&self, share: Option<usize>) -> PoolLoad {
+        let mut state = self.state();
+        state.share = share;
+        let loads = state.replicas.values().map(|replica| replica.pool.resize(share));
+        loads.fold(PoolLoad::default(), PoolLoad::max)
     }
 
     pub fn count(&self, reason: Option<Reason>) {
@@ -128,14 +137,15 @@ impl Replicas {
         }
         state.replicas.retain(|it, _| (it.group, it.term) == (targets.group, targets.term));
         let mut reason = Reason::NoReplica;
+        let max_sessions = state.share.unwrap_or(targets.max_sessions);
         for node in targets.replicas.iter().cycle().skip(turn).take(count) {
             let server = Server { group: targets.group, term: targets.term, node: *node };
             let replica = state.replicas.entry(server).or_default();
-            if let Some(refusal) = replica.refusal(targets.max_sessions) {
+            if let Some(refusal) = replica.refusal(max_sessions) {
                 reason = refusal;
                 continue;
             }
-            let slot = replica.pool.request(targets.max_sessions, profile, preference).try_recv();
+            let slot = replica.pool.request(max_sessions, profile, preference).try_recv();
             replica.pool.start_sweeper(shared);
             return Ok((server, slot.or(Err(Reason::Busy))?));
         }
