@@ -42,6 +42,8 @@ pub struct Limits {
     /// How long an unfinished multipart upload is retained.
     pub unfinished_upload: Duration,
     pub collect_interval: Duration,
+    /// How many files a collection checks, unless it keeps finding garbage.
+    pub collect_files: usize,
     /// The interval of the check for missing blobs.
     pub repair_interval: Duration,
     /// The pause between two scrubs.
@@ -61,6 +63,7 @@ impl Default for Limits {
             unreferenced_when_full: Duration::from_secs(60),
             unfinished_upload: 7 * DAY,
             collect_interval: Duration::from_secs(600),
+            collect_files: 20_000,
             repair_interval: Duration::from_millis(500),
             scrub_interval: 7 * DAY,
             scrub_bytes_per_second: 8 << 20,

@@ -20,6 +20,7 @@ use crate::meta::{self, Counters, StoredBlob};
 use crate::server::{read_at, read_local};
 use crate::state::{BucketState, lock};
 use backlog::Backlog;
+use collect::Collector;
 pub(crate) use collect::release;
 
 const SCAN_PAGE: usize = 1000;
@@ -45,6 +46,7 @@ pub(crate) fn supervised(
         scanned: 0,
         horizon: None,
         backlog: Backlog::default(),
+        collector: Box::default(),
         last_collection: Instant::now(),
         active_since: Instant::now(),
         scan_timer: cx.timer(|| Message::Scan),
@@ -61,8 +63,8 @@ enum Message {
     Changed,
     Fetched(StoredBlob, Result<bool, FetchError>),
     Collect,
-    /// The number of deleted files, or `None` if no collection was due.
-    Collected(Result<Option<u64>, BucketError>),
+    /// Returns the collector, and whether a collection was due.
+    Collected(Box<Collector>, Result<bool, BucketError>),
     Scrub,
     /// The pause before the next step.
     Scrubbed(Result<Duration, BucketError>),
@@ -95,6 +97,7 @@ struct ReplicaActor {
     /// Unset until the replica has caught up with the primary once.
     horizon: Option<Horizon>,
     backlog: Backlog,
+    collector: Box<Collector>,
     last_collection: Instant,
     active_since: Instant,
     scan_timer: Timer,
@@ -148,11 +151,13 @@ impl Actor for ReplicaActor {
             Message::Collect => {
                 let (state, shard) = (Arc::clone(&self.state), self.shard.clone());
                 let is_due = self.last_collection.elapsed() >= state.limits().collect_interval;
-                cx.pipe(
-                    async move { Message::Collected(collect::run(&state, &shard, is_due).await) },
-                );
+                let mut collector = std::mem::take(&mut self.collector);
+                cx.pipe(async move {
+                    let result = collector.run(&state, &shard, is_due).await;
+                    Message::Collected(collector, result)
+                });
             }
-            Message::Collected(result) => self.collected(result),
+            Message::Collected(collector, result) => self.collected(collector, result),
             Message::Scrub => {
                 let (state, shard) = (Arc::clone(&self.state), self.shard.clone());
                 cx.pipe(async move { Message::Scrubbed(scrub::step(&state, &shard).await) });
@@ -284,10 +289,13 @@ impl ReplicaActor {
         self.problems.fetch = Some(error.to_string());
     }
 
-    fn collected(&mut self, result: Result<Option<u64>, BucketError>) {
+    fn collected(&mut self, collector: Box<Collector>, result: Result<bool, BucketError>) {
         self.collect_timer.set(self.poll_interval());
-        if let Ok(Some(files)) = result {
+        self.collector = collector;
+        if result == Ok(true) {
             self.last_collection = Instant::now();
+        }
+        if let files @ 1.. = std::mem::take(&mut self.collector.deleted) {
             self.status.send_modify(|status| status.collected += files);
         }
         self.problems.collect =

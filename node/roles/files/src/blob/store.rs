@@ -88,6 +88,26 @@ pub(crate) struct Usage {
     pub bytes: u64,
 }
 
+impl Usage {
+    pub fn remove_file(&mut self, size: u64) {
+        (self.files, self.bytes) = (self.files.saturating_sub(1), self.bytes.saturating_sub(size));
+    }
+}
+
+/// A position in an endless cycle through the subdirectories.
+pub(crate) struct Listing {
+    folder: u8,
+    entries: Option<fs::ReadDir>,
+    /// The files of this subdirectory so far.
+    pub seen: Usage,
+}
+
+impl Listing {
+    pub fn new(folder: u8) -> Self {
+        Self { folder: folder % FOLDERS, entries: None, seen: Usage::default() }
+    }
+}
+
 impl BlobStore {
     pub fn new(dir: PathBuf, disk: Arc<Disk>) -> Self {
         Self {
@@ -206,18 +226,30 @@ impl BlobStore {
 
     /// Lists one subdirectory with the files' sizes, and corrects its usage.
     pub fn list(&self, folder: u8) -> io::Result<Vec<(BlobId, u64)>> {
-        let entries = match fs::read_dir(self.folder(folder)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
+        self.list_more(&mut Listing::new(folder), usize::MAX)
+    }
+
+    /// Lists the next `max` files of a subdirectory. If fewer are left, it corrects that
+    /// directory's usage, and `listing` moves on to the next one.
+    pub fn list_more(&self, listing: &mut Listing, max: usize) -> io::Result<Vec<(BlobId, u64)>> {
+        if listing.entries.is_none() {
+            let opened = fs::read_dir(self.folder(listing.folder));
+            unless_missing(opened.map(|entries| listing.entries = Some(entries)))?;
+        }
         let mut files = Vec::new();
-        for entry in entries {
+        while files.len() < max
+            && let Some(entry) = listing.entries.as_mut().and_then(Iterator::next)
+        {
             let entry = entry?;
             let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
             files.extend(id.zip(entry.metadata().ok().map(|metadata| metadata.len())));
         }
-        let bytes = files.iter().map(|(_, size)| size).sum();
-        lock(&self.usage)[usize::from(folder)] = Usage { files: files.len() as u64, bytes };
+        listing.seen.files += files.len() as u64;
+        listing.seen.bytes += files.iter().map(|(_, size)| size).sum::<u64>();
+        if files.len() < max {
+            lock(&self.usage)[usize::from(listing.folder)] = listing.seen;
+            *listing = Listing::new(listing.folder + 1);
+        }
         Ok(files)
     }
 
@@ -230,9 +262,7 @@ impl BlobStore {
     pub fn delete(&self, (id, size): (BlobId, u64)) -> io::Result<()> {
         unless_missing(fs::remove_file(self.path(id)))?;
         self.clear_suspect(id);
-        let usage = &mut lock(&self.usage)[usize::from(folder_of(id))];
-        usage.files = usage.files.saturating_sub(1);
-        usage.bytes = usage.bytes.saturating_sub(size);
+        lock(&self.usage)[usize::from(folder_of(id))].remove_file(size);
         Ok(())
     }
 

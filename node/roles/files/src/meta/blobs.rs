@@ -38,8 +38,16 @@ pub(super) fn state(db: &Connection, id: BlobId) -> rusqlite::Result<RowState> {
 }
 
 pub(super) fn staged_bytes(db: &Connection) -> rusqlite::Result<u64> {
-    let sql = "SELECT coalesce(sum(size), 0) FROM blobs WHERE sequence IS NULL";
+    let sql = "SELECT coalesce(sum(size), 0) FROM blobs INDEXED BY blobs_unused
+        WHERE unused_since IS NOT NULL AND sequence IS NULL";
     db.prepare_cached(sql)?.query_row([], |row| uint(row, 0))
+}
+
+/// The blobs that have had no reference for the longest time.
+pub(crate) fn next_to_expire(db: &Connection, max: usize) -> rusqlite::Result<Vec<BlobId>> {
+    let sql = "SELECT id FROM blobs INDEXED BY blobs_unused WHERE unused_since IS NOT NULL
+        ORDER BY unused_since LIMIT ?1";
+    select_all(db, sql, [int(max as u64)], |row| row.get(0).map(BlobId::from_bytes))
 }
 
 pub(crate) fn stored(db: &Connection, after: u64, max: usize) -> rusqlite::Result<Vec<StoredBlob>> {

@@ -52,6 +52,29 @@ async fn garbage_is_collected_unless_held() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn expired_blobs_need_no_sweep_and_small_sweeps_reach_every_file() {
+    let cluster = Cluster::start(2, 2, |id, limits| {
+        collect_often(id, limits);
+        limits.collect_files = if id == 1 { 0 } else { 1 };
+    })
+    .await;
+    let node = &cluster.nodes[0];
+    for key in 0..20 {
+        node.put(&key.to_string(), &data(key, 5000)).await.unwrap();
+    }
+    cluster.wait_for_blobs(20).await;
+    let orphans =
+        [1, 2].map(|id| cluster.dir.path().join(format!("{id}/blobs/app.1/00/{:032}", 0)));
+    orphans.iter().for_each(|path| std::fs::write(path, "lost").unwrap());
+    node.bucket.delete(vec!["0".into(), "1".into()], Condition::Any).await.unwrap();
+    let files = |node: usize| cluster.nodes[node].blob_files().len();
+    until("only the node that never sweeps has garbage", || (files(0), files(1)) == (19, 18)).await;
+    assert_eq!(orphans.map(|path| path.exists()), [true, false]);
+    until("the slices add up", || cluster.nodes[1].status().blobs == 18).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_quota_counts_staged_bytes_until_they_are_dropped() {
     let cluster = Cluster::start(1, 1, |_, _| {}).await;
     cluster.configure(&BucketSettings { quota: Some(20_000), ..SETTINGS });
