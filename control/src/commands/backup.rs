@@ -165,7 +165,7 @@ async fn verify(screen: &Screen, client: &Client, deadline: Instant) -> Result<E
     screen.note("restoring every store into a scratch directory");
     let trial = loop {
         let status: BackupStatus = client.get(PATH).await?;
-        if let Some(trial) = status.trial.filter(|trial| trial.at_ms >= started.now_ms) {
+        if let Some(trial) = status.trial.filter(|it| it.at_ms >= started.now_ms && !it.sampled) {
             break trial;
         }
         if Instant::now() >= deadline {

@@ -45,6 +45,7 @@ fn trial(status: &BackupStatus) -> String {
     let Some(trial) = &status.trial else { return "none yet".to_owned() };
     let age = time::ago(trial.at_ms, status.now_ms);
     match trial.problems.first() {
+        None if trial.sampled => format!("succeeded {age} ago, on a sample of the files"),
         None => format!("succeeded {age} ago"),
         Some(problem) => format!("failed {age} ago: {}", clean(problem)),
     }

@@ -11,13 +11,14 @@ use rung_host::clock::now_ms;
 use rung_host::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_transport::{CallError, CallRefusal, IncomingCall, Lane};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::Backups;
+use crate::{Backups, Coverage};
 
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The response to each is the node's clock.
+/// The response is the node's clock, unless stated otherwise.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PeerRequest {
@@ -27,16 +28,18 @@ pub(crate) enum PeerRequest {
     Trial,
     /// Restore a store into a scratch directory.
     Verify { kind: StoreKind, folder: String },
+    /// Like `Verify`, but a sample suffices. The response is a [`Coverage`]. Since format 20.
+    Sample { kind: StoreKind, folder: String },
     /// Begin new base backups of a store. Since format 14.
     Repair { store: String },
 }
 
-pub(crate) async fn call(
+pub(crate) async fn call<T: DeserializeOwned>(
     host: &Host,
     node: NodeId,
     request: &PeerRequest,
     timeout: Duration,
-) -> Result<u64, Failure> {
+) -> Result<T, Failure> {
     let no_response = |why: &dyn std::fmt::Display| {
         let name = host.control.state().node_name(node);
         Failure::new(Code::Unreachable, format!("{name} did not respond")).because(why)
@@ -53,7 +56,7 @@ pub(crate) async fn call(
 pub(crate) async fn broadcast(host: &Host, request: &PeerRequest) -> Vec<u64> {
     let (state, view) = (host.control.state(), host.view());
     let nodes = state.nodes.keys().filter(|node| view.is_up(**node));
-    let calls = nodes.map(|node| call(host, *node, request, PEER_TIMEOUT));
+    let calls = nodes.map(|node| call::<u64>(host, *node, request, PEER_TIMEOUT));
     join_all(calls).await.into_iter().flatten().collect()
 }
 
@@ -75,14 +78,26 @@ pub(crate) async fn serve(backups: Backups, call: IncomingCall) -> Result<Bytes,
             backups.restorer(kind)?.verify(target.repository.folder(&folder), None).await?;
         }
         PeerRequest::Verify { kind, folder } => {
-            let target = backups.target.borrow().clone().ok_or_else(no_backups)?;
-            let state = backups.host.control.state();
-            let store = state.databases.values().find(|store| store.backup_folder() == folder);
-            let store =
-                store.ok_or_else(|| Failure::new(Code::NotFound, "the store was removed"))?;
-            backups.restorer(kind)?.trial(target.repository.folder(&folder), &store.name).await?;
+            trial(&backups, kind, &folder, Coverage::Complete).await?;
+        }
+        PeerRequest::Sample { kind, folder } => {
+            let covered = trial(&backups, kind, &folder, Coverage::Sample).await?;
+            return Ok(Bytes::from(encoding::encode(&covered)));
         }
         PeerRequest::Repair { store } => backups.request_repair(&store),
     }
     Ok(Bytes::from(encoding::encode(&clock)))
+}
+
+async fn trial(
+    backups: &Backups,
+    kind: StoreKind,
+    folder: &str,
+    coverage: Coverage,
+) -> Result<Coverage, Failure> {
+    let target = backups.target.borrow().clone().ok_or_else(no_backups)?;
+    let state = backups.host.control.state();
+    let store = state.databases.values().find(|store| store.backup_folder() == folder);
+    let store = store.ok_or_else(|| Failure::new(Code::NotFound, "the store was removed"))?;
+    backups.restorer(kind)?.trial(target.repository.folder(folder), &store.name, coverage).await
 }

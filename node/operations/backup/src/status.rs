@@ -132,6 +132,7 @@ fn trial_finding(trial: &TrialRestore, now_ms: u64) -> Finding {
     let (severity, outcome) = match trial.problems.is_empty() {
         false => (Severity::Problem, format!("failed: {}", trial.problems.join("; "))),
         true if age_ms > 2 * WEEK_MS => (Severity::Warning, "is overdue".to_owned()),
+        true if trial.sampled => (Severity::Ok, "succeeded on a sample of the files".to_owned()),
         true => (Severity::Ok, format!("succeeded in {}", span(trial.took_ms))),
     };
     let next = if severity == Severity::Ok { "" } else { "`ctl backup verify` repeats it" };

@@ -5,6 +5,16 @@ use std::ops::RangeInclusive;
 use futures_util::future::BoxFuture;
 use rung_proto::Failure;
 use rung_repository::Repository;
+use serde::{Deserialize, Serialize};
+
+/// How much of a store a trial restore reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Coverage {
+    Complete,
+    /// A bounded number of its objects.
+    Sample,
+}
 
 /// Restores stores of one kind. `folder` is the store's folder in the target, and times are
 /// milliseconds since 1970.
@@ -27,13 +37,15 @@ pub trait StoreRestore: Send + Sync {
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>>;
 
     /// Verifies the newest point of `store`, which has a replica on this node. It may upload
-    /// damaged objects again, and still fails then.
+    /// damaged objects again, and still fails then. It covers at least what is requested, and
+    /// returns what it has covered.
     fn trial<'a>(
         &'a self,
         folder: Repository,
         _store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>> {
-        self.verify(folder, None)
+        _coverage: Coverage,
+    ) -> BoxFuture<'a, Result<Coverage, Failure>> {
+        Box::pin(async move { self.verify(folder, None).await.map(|_| Coverage::Complete) })
     }
 
     /// Replaces the contents of `store`, or builds its successor for a later switch. No data

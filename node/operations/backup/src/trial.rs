@@ -16,13 +16,15 @@ use tokio::sync::watch;
 use crate::backlog::Backlog;
 use crate::peers::{self, PeerRequest};
 use crate::uploader::open_bundle;
-use crate::{Backups, Catalog, Target};
+use crate::{Backups, Catalog, Coverage, Target};
 
 const HOUR_MS: u64 = 3_600_000;
 pub(crate) const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const STORE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_PROBLEMS: usize = 16;
+/// The cluster format whose nodes serve [`PeerRequest::Sample`].
+const SAMPLE_FORMAT: u32 = 20;
 
 pub(crate) fn spec(
     backups: &Backups,
@@ -64,8 +66,11 @@ impl Actor for Trial {
     async fn handle(&mut self, message: Message, _: &Context<Message>) -> TaskResult {
         let control = &self.backups.host.control;
         let is_due = control.state().backup.as_ref().is_some_and(|it| now_ms() >= due_ms(it));
-        if is_due || matches!(message, Message::Requested) {
-            let (revision, trial) = (self.target.revision, self.run().await);
+        let is_requested = matches!(message, Message::Requested);
+        if is_due || is_requested {
+            let is_complete = is_requested || control.state().format < SAMPLE_FORMAT;
+            let coverage = if is_complete { Coverage::Complete } else { Coverage::Sample };
+            let (revision, trial) = (self.target.revision, self.run(coverage).await);
             let command = Command::Backup(BackupCommand::RecordTrial { revision, trial });
             if control.propose(command, "", None).await.is_err() {
                 tracing::warn!("the result of a trial restore was not recorded");
@@ -77,7 +82,7 @@ impl Actor for Trial {
 
 impl Trial {
     #[tracing::instrument(name = "trial_restore", skip_all)]
-    async fn run(&self) -> TrialRestore {
+    async fn run(&self, coverage: Coverage) -> TrialRestore {
         let mut trial = TrialRestore { at_ms: now_ms(), ..TrialRestore::default() };
         if let Err(failure) = self.verify_configuration(&mut trial.problems).await {
             trial.problems.push(format!("the configuration: {failure}"));
@@ -85,8 +90,9 @@ impl Trial {
         let state = self.backups.host.control.state();
         for store in state.databases.values().filter(|store| !store.is_inactive()) {
             trial.stores += 1;
-            if let Err(failure) = self.verify_store(store).await {
-                trial.problems.push(format!("{}: {failure}", store.name));
+            match self.verify_store(store, coverage).await {
+                Ok(covered) => trial.sampled |= covered == Coverage::Sample,
+                Err(failure) => trial.problems.push(format!("{}: {failure}", store.name)),
             }
         }
         for volume in state.created_volumes() {
@@ -143,11 +149,19 @@ impl Trial {
     }
 
     /// Has a replica's node restore the store, since only such a node is sure to have its engine.
-    async fn verify_store(&self, store: &DatabaseRecord) -> Result<(), Failure> {
+    async fn verify_store(
+        &self,
+        store: &DatabaseRecord,
+        coverage: Coverage,
+    ) -> Result<Coverage, Failure> {
         let view = self.backups.host.view();
         let node = store.shards.values().next().and_then(|shard| view.archiver(shard.group));
         let node = node.ok_or_else(|| Failure::new(Code::Unreachable, "no replica is serving"))?;
-        let request = PeerRequest::Verify { kind: store.kind, folder: store.backup_folder() };
+        let (kind, folder) = (store.kind, store.backup_folder());
+        let request = match coverage {
+            Coverage::Complete => PeerRequest::Verify { kind, folder },
+            Coverage::Sample => PeerRequest::Sample { kind, folder },
+        };
         self.verify_on(node, &store.name, &request).await
     }
 
@@ -156,11 +170,14 @@ impl Trial {
         node: NodeId,
         store: &str,
         request: &PeerRequest,
-    ) -> Result<(), Failure> {
+    ) -> Result<Coverage, Failure> {
         let host = &self.backups.host;
-        let Err(failure) = peers::call(host, node, request, STORE_TIMEOUT).await else {
-            return Ok(());
+        let result = if let PeerRequest::Sample { .. } = request {
+            peers::call(host, node, request, STORE_TIMEOUT).await
+        } else {
+            peers::call::<u64>(host, node, request, STORE_TIMEOUT).await.map(|_| Coverage::Complete)
         };
+        let Err(failure) = result else { return result };
         let repair = if failure.code == Code::DataLoss {
             "the files that the bucket can read were uploaded again"
         } else if is_damage(&failure) && host.control.state().format >= PARTIAL_FORMAT {

@@ -133,6 +133,9 @@ pub struct TrialRestore {
     pub at_ms: u64,
     pub took_ms: u64,
     pub stores: u32,
+    /// Whether it read only a part of a large bucket. Since format 20.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sampled: bool,
     /// Empty if it succeeded.
     pub problems: Vec<String>,
 }

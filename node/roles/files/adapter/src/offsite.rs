@@ -8,6 +8,7 @@ mod diff;
 mod download;
 mod missing;
 mod restore;
+mod slice;
 mod upload;
 
 use std::sync::Arc;

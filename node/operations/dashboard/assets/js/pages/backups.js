@@ -35,7 +35,7 @@ function backups({ target, keep_ms, now_ms, configuration, apps, trial, paused }
     h("div.card.stack", h("div", muted("Target "), h("code", target.url)), stats(
       ["Retention", format.duration(keep_ms)],
       ["Last trial restore", trial ? ago(trial.at_ms) : "none yet"],
-      trial && ["Its result", trial.problems.length ? "failed" : "passed", trial.problems.length > 0 && "bad"])),
+      trial && ["Its result", trial.problems.length ? "failed" : trial.sampled ? "passed on a sample" : "passed", trial.problems.length > 0 && "bad"])),
     h("div.cards", [cluster, ...apps].map((app) => backupCard(app, now_ms))),
     !apps.length && empty("There are no apps to back up."),
   ];

@@ -20,6 +20,8 @@ use super::{bucket_failure, read_record, write_record};
 const RECORD: &str = "blob-audit.json";
 const GARBAGE: &str = "blob-garbage/";
 const MAX_INTERVAL_MS: u64 = 86_400_000;
+/// An audit pauses after the prefix with which it has compared this many blobs.
+const SLICE_BLOBS: usize = 250_000;
 const PARALLEL_DELETES: usize = 8;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -28,6 +30,8 @@ struct Record {
     finished_ms: u64,
     /// Earlier points may need blobs that were deleted.
     oldest_ms: u64,
+    /// Where a paused audit continues, or zero.
+    next_prefix: u8,
 }
 
 /// Blob ids, with the time at which each was first found without a row.
@@ -47,14 +51,20 @@ pub(super) async fn run_if_due(bucket: Arc<BucketBackup>, cutoff_ms: u64) -> Res
         return Ok(());
     }
     let lists = bucket.folder.list(GARBAGE).await?;
-    for prefix in 0..=u8::MAX {
+    let (first, mut compared) = (record.next_prefix, 0);
+    for prefix in first..=u8::MAX {
+        if compared >= SLICE_BLOBS {
+            record.next_prefix = prefix;
+            return write_record(&bucket.folder, RECORD, &record).await;
+        }
         let name = format!("{GARBAGE}{prefix:02x}.json");
         let mut known = Garbage::new();
         if lists.iter().any(|list| list.name == name) {
             known = read_record(&bucket.folder, &name).await?;
         }
         let blobs = bucket.folder.folder(&format!("blobs/{prefix:02x}"));
-        let unreferenced = compare(&bucket, &blobs, prefix).await?;
+        let (rows, unreferenced) = compare(&bucket, &blobs, prefix).await?;
+        compared += rows;
         let (garbage, expired) = age(&known, unreferenced, now_ms(), cutoff_ms);
         if !expired.is_empty() && record.oldest_ms < cutoff_ms {
             record.oldest_ms = cutoff_ms;
@@ -70,16 +80,17 @@ pub(super) async fn run_if_due(bucket: Arc<BucketBackup>, cutoff_ms: u64) -> Res
             write_record(&bucket.folder, &name, &garbage).await?;
         }
     }
-    record.finished_ms = now_ms();
+    (record.finished_ms, record.next_prefix) = (now_ms(), 0);
     write_record(&bucket.folder, RECORD, &record).await
 }
 
-/// Uploads the missing blobs with one prefix. Returns the ids in the target that have no row.
+/// Uploads the missing blobs with one prefix. Returns the number of rows, and the ids in the
+/// target that have none.
 async fn compare(
     bucket: &BucketBackup,
     blobs: &Repository,
     prefix: u8,
-) -> Result<BTreeSet<String>, Failure> {
+) -> Result<(usize, BTreeSet<String>), Failure> {
     // In this order: a blob is in the listing if it was uploaded before, and has a row afterwards
     // if it is still in use.
     let through = bucket.progress.borrow().through;
@@ -87,6 +98,7 @@ async fn compare(
     let mut listed: BTreeSet<String> = names.filter(|it| it.parse::<BlobId>().is_ok()).collect();
     let rows = bucket.files.blobs_with_prefix(&bucket.app, prefix).await;
     let mut missing = rows.map_err(bucket_failure)?;
+    let rows = missing.len();
     let later = missing.iter().filter(|row| row.sequence > through);
     let later: BTreeSet<String> = later.map(|row| row.blob.id.to_string()).collect();
     missing.retain(|row| !listed.remove(&row.blob.id.to_string()) && row.sequence <= through);
@@ -97,7 +109,7 @@ async fn compare(
     });
     let uploads = stream::iter(missing).map(|row| bucket.upload(row.blob));
     uploads.buffer_unordered(PARALLEL_UPLOADS).try_collect::<()>().await?;
-    Ok(listed)
+    Ok((rows, listed))
 }
 
 /// Returns the garbage to retain, and the ids to delete now.

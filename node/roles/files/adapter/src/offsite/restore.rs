@@ -1,11 +1,13 @@
 //! Restores a bucket by writing its objects, so that they are replicated like any upload.
 
+use std::future::ready;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use rung_backup::StoreRestore;
+use rung_backup::{Coverage, StoreRestore};
 use rung_bucket::{Bucket, BucketError, Condition, ListQuery, MAX_PAGE};
 use rung_files::{Blob, Files, Snapshot, StoredObject};
 use rung_proto::Failure;
@@ -16,9 +18,12 @@ use rung_storage::{Storage, blocking};
 use super::diff::{self, Changes, Page};
 use super::download::Downloads;
 use super::missing::MissingObjects;
-use super::{app_of, audit, blob_name, bucket_failure};
+use super::slice::{self, Check, Limits};
+use super::{app_of, audit, blob_name, bucket_failure, read_record, write_record};
 
-const PARALLEL_OBJECTS: usize = 16;
+pub(super) const PARALLEL_OBJECTS: usize = 16;
+/// The key after which the next trial begins.
+const TRIAL_CURSOR: &str = "blob-trial.json";
 
 pub(super) struct BucketRestore {
     pub storage: Storage,
@@ -73,29 +78,44 @@ impl Point {
         Ok(diff::compare(backup, &current, |stored| &stored.object))
     }
 
-    /// Verifies the blobs of all objects, and passes each missing or damaged one to `repair`.
-    async fn verify<F: Future<Output = ()>>(
-        &self,
-        repair: &impl Fn(Blob) -> F,
-    ) -> Result<(), Failure> {
-        let mut next = Some(String::new());
-        while let Some(after) = next {
+    /// The objects after a key, in order.
+    fn objects(&self, after: String) -> BoxStream<'_, Result<StoredObject, Failure>> {
+        let pages = stream::try_unfold(Some(after), move |next| async move {
+            let Some(after) = next else { return Ok::<_, Failure>(None) };
             let changes = self.changes(None, after).await?;
-            let verify = |object: StoredObject| async move {
-                let damaged = self.downloads.verify(&object).await?;
-                if !damaged.is_empty() {
-                    self.missing.add(&object.object.key);
+            Ok(Some((stream::iter(changes.write).map(Ok), changes.next)))
+        });
+        pages.try_flatten().boxed()
+    }
+
+    /// Verifies the objects after `cursor` and then those up to it. Passes each missing or damaged
+    /// blob to `repair`.
+    async fn verify<F: Future<Output = ()> + Send>(
+        &self,
+        coverage: Coverage,
+        cursor: &mut String,
+        repair: &(impl Fn(Blob) -> F + Sync),
+    ) -> Result<Coverage, Failure> {
+        let check = |stored: StoredObject| Check {
+            key: stored.object.key.clone(),
+            size: stored.object.size,
+            is_intact: Box::pin(async move {
+                let damaged = self.downloads.verify(&stored).await?;
+                if damaged.is_empty() {
+                    return Ok(true);
                 }
+                self.missing.add(&stored.object.key);
                 for blob in damaged {
                     repair(blob).await;
                 }
-                Ok::<_, Failure>(())
-            };
-            let checks = stream::iter(changes.write).map(verify);
-            checks.buffer_unordered(PARALLEL_OBJECTS).try_collect::<()>().await?;
-            next = changes.next;
-        }
-        Ok(())
+                Ok(false)
+            }),
+        };
+        let start = cursor.clone();
+        let earlier =
+            self.objects(String::new()).try_take_while(move |it| ready(Ok(it.object.key <= start)));
+        let checks = self.objects(cursor.clone()).chain(earlier).map_ok(check).boxed();
+        slice::verify(checks, Limits::of(coverage), cursor).await
     }
 
     async fn delete_other_keys(&self, bucket: &dyn Bucket) -> Result<(), Failure> {
@@ -182,7 +202,7 @@ impl StoreRestore for BucketRestore {
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
         async move {
             let point = Point::load(&self.storage, folder, at).await?;
-            point.verify(&|_| std::future::ready(())).await?;
+            point.verify(Coverage::Complete, &mut String::new(), &|_| ready(())).await?;
             point.finish()
         }
         .boxed()
@@ -192,11 +212,19 @@ impl StoreRestore for BucketRestore {
         &'a self,
         folder: Repository,
         store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>> {
+        coverage: Coverage,
+    ) -> BoxFuture<'a, Result<Coverage, Failure>> {
         async move {
             let point = Point::load(&self.storage, folder.clone(), None).await?;
-            point.verify(&|blob| self.upload_again(&folder, app_of(store), blob).boxed()).await?;
-            point.finish()
+            let mut cursor: String = read_record(&folder, TRIAL_CURSOR).await?;
+            let repair = |blob| self.upload_again(&folder, app_of(store), blob).boxed();
+            let covered = point.verify(coverage, &mut cursor, &repair).await?;
+            let result = point.finish().map(|_| covered);
+            if result == Ok(Coverage::Complete) {
+                return result;
+            }
+            let saved = write_record(&folder, TRIAL_CURSOR, &cursor).await;
+            result.and(saved).map(|()| covered)
         }
         .boxed()
     }
