@@ -410,6 +410,21 @@ impl Group {
         }
     }
 
+    /// Begins to purge the entries that a snapshot covers, except the last `keep`, regardless of
+    /// `keep_entries`. Without `force`, a leader also retains those that a replica lacks.
+    pub async fn trim_log(&self, keep: u64, force: bool) {
+        let (through, purged) = {
+            let status = self.0.status.borrow();
+            let covered = status.snapshot.and_then(|it| it.index.checked_sub(keep));
+            let matched = status.matched.values().copied().filter(|_| !force);
+            (matched.fold(covered, Ord::min), status.purged.map(|it| it.index))
+        };
+        if let Some(through) = through.filter(|it| Some(*it) > purged) {
+            // It fails only if the group has stopped.
+            let _ = self.0.raft.trigger().purge_log(through).await;
+        }
+    }
+
     /// Promises the leader of `term` not to vote for `millis` after `received`, if it can.
     pub(crate) fn promise(&self, term: u64, received: Instant, millis: u32) -> bool {
         let duration = Duration::from_millis(millis.into());

@@ -14,10 +14,6 @@ use crate::replicas::Storage;
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A compaction is abandoned after this many consecutive failures.
 const MAX_FAILURES: u32 = 10;
-/// The Raft log retains a fixed number of entries. Below this much free disk space, steps are so
-/// small that those fit into half a segment, and the log can recycle its files.
-const LOW_DISK_BYTES: u64 = 1 << 30;
-const SMALL_STEP_BYTES: usize = 32 << 10;
 /// SQLite's WAL needs this much until its next checkpoint.
 const MIN_DISK_BYTES: u64 = 24 << 20;
 const LOG_SEGMENT_BYTES: u64 = 64 << 20;
@@ -76,20 +72,19 @@ impl Compactor {
         let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&dir)).await;
         let disk = disk.map_err(std::io::Error::from)?.map_err(std::io::Error::from)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let bytes = self.step_bytes(free, storage.host.wal.stats().live_bytes);
-        let bytes = bytes.ok_or(CompactionError::DiskFull(free >> 20))?;
-        Ok(shard.compact(self.progress.clone(), bytes, STEP_TIMEOUT).await?)
+        if free < self.needed_space(storage.host.wal.stats().live_bytes) {
+            return Err(CompactionError::DiskFull(free >> 20));
+        }
+        Ok(shard.compact(self.progress.clone(), self.pace.bytes(), STEP_TIMEOUT).await?)
     }
 
-    /// The size of the next step, or `None` if it could fill the disk.
-    fn step_bytes(&mut self, disk_free: u64, log_bytes: u64) -> Option<usize> {
+    /// With less free space than this, the next step could fill the disk.
+    fn needed_space(&mut self, log_bytes: u64) -> u64 {
         let min_log_bytes = self.min_log_bytes.unwrap_or(log_bytes).min(log_bytes);
         self.min_log_bytes = Some(min_log_bytes);
-        // The log has one spare segment. Large values or a slow archive can make it need more.
+        // The log has one spare segment. A slow replica or archive can make it need more.
         let needs_segment = log_bytes - min_log_bytes > LOG_SEGMENT_BYTES / 4 * 3;
-        let needed = MIN_DISK_BYTES + if needs_segment { LOG_SEGMENT_BYTES } else { 0 };
-        let bytes = if disk_free < LOW_DISK_BYTES { SMALL_STEP_BYTES } else { self.pace.bytes() };
-        (disk_free >= needed).then_some(bytes)
+        MIN_DISK_BYTES + if needs_segment { LOG_SEGMENT_BYTES } else { 0 }
     }
 }
 
@@ -98,13 +93,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_shrink_and_then_pause_before_they_fill_the_disk() {
+    fn a_log_that_keeps_growing_needs_space_for_a_segment() {
         let mut compactor = Compactor::default();
-        let mut step = |disk: u64, log: u64| compactor.step_bytes(disk << 20, log << 20);
-        assert!(step(5000, 200) > Some(SMALL_STEP_BYTES));
-        assert_eq!(step(40, 100), Some(SMALL_STEP_BYTES));
-        assert_eq!(step(10, 100), None);
-        assert_eq!(step(40, 160), None);
-        assert_eq!(step(100, 160), Some(SMALL_STEP_BYTES));
+        let needed = [200, 100, 160, 120].map(|log| compactor.needed_space(log << 20) >> 20);
+        assert_eq!(needed, [24, 24, 88, 24]);
     }
 }

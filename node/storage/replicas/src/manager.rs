@@ -258,9 +258,7 @@ impl Manager {
 async fn watch_free_space(storage: Storage) {
     loop {
         if !storage.replicas.borrow().is_empty() {
-            let storage = storage.clone();
-            // The panic hook has logged any panic.
-            let _ = tokio::task::spawn_blocking(move || storage.keep_room()).await;
+            storage.keep_room().await;
         }
         sleep(INTERVAL).await;
     }

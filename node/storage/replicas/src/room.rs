@@ -6,26 +6,44 @@
 
 use rung_consensus::Consensus;
 use rung_proto::GroupId;
+use tokio::time::timeout;
 
+use crate::manager::INTERVAL;
 use crate::replicas::{LocalReplica, Storage};
 
 /// An only copy takes no more writes when its disk has less room than this, in bytes: a
 /// checkpoint, the next segment of the node's log, and what a start needs, fit in it.
 const ROOM: u64 = 64 << 20;
+/// A Raft log retains a number of entries that can take this much. With less free disk space, it
+/// retains only [`LOW_DISK_ENTRIES`], so that a compaction needs no further segments.
+const LOW_DISK_BYTES: u64 = 1 << 30;
+const LOW_DISK_ENTRIES: u64 = 16;
+/// Below this, a replica that is down no longer holds back the log, and may need a snapshot.
+const CRITICAL_DISK_BYTES: u64 = 3 * ROOM;
 
 impl Storage {
-    /// Looks how much room there is.
-    pub(crate) fn keep_room(&self) {
-        self.keep_room_for(None);
+    /// Measures the free disk space, and saves some if it is low.
+    pub(crate) async fn keep_room(&self) {
+        let storage = self.clone();
+        // The panic hook has logged any panic.
+        let left = tokio::task::spawn_blocking(move || storage.keep_room_for(None)).await;
+        if let Ok(Some(left @ ..LOW_DISK_BYTES)) = left {
+            for replica in self.replicas() {
+                let Some(shard) = replica.shard else { continue };
+                let trim = shard.group().trim_log(LOW_DISK_ENTRIES, left < CRITICAL_DISK_BYTES);
+                // A busy group must not delay the next measurement.
+                let _ = timeout(INTERVAL, trim).await;
+            }
+        }
     }
 
-    /// `new` is a replica that is not registered yet.
-    pub(crate) fn keep_room_for(&self, new: Option<&LocalReplica>) {
+    /// `new` is a replica that is not registered yet. Returns the free disk space.
+    pub(crate) fn keep_room_for(&self, new: Option<&LocalReplica>) -> Option<u64> {
         let disk = match rustix::fs::statvfs(self.host.data.path()) {
             Ok(disk) => disk,
             Err(error) => {
                 tracing::debug!(%error, "cannot determine the free disk space");
-                return;
+                return None;
             }
         };
         let left = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -47,6 +65,7 @@ impl Storage {
                 tracing::warn!(database, left, "the only replica {takes}");
             }
         }
+        Some(left)
     }
 }
 
