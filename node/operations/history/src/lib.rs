@@ -147,8 +147,8 @@ impl NodeRole for Recorder {
         }
     }
 
-    fn findings(&self, state: &State, _view: &View) -> Vec<Finding> {
-        self.current_report().findings(self.host.name(), |app| state.apps.contains_key(app))
+    fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
+        self.current_report().findings(self.host.name(), state, view)
     }
 
     fn metrics(&self, out: &mut String) {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rung_control_plane::{State, View, capacity};
 use rung_host::doctor::finding;
 use rung_proto::api::{Finding, History, HistoryQuery, Incident, Severity, Traffic};
 use rung_series::{Cluster, Store, is_error_rate_high};
@@ -65,7 +66,8 @@ impl Report {
         Self { traffic: holder.traffic, incidents: holder.incidents, ..self }
     }
 
-    pub fn findings(&self, node: &str, is_app: impl Fn(&str) -> bool) -> Vec<Finding> {
+    pub fn findings(&self, node: &str, state: &State, view: &View) -> Vec<Finding> {
+        let is_app = |app: &str| state.apps.contains_key(app);
         // Errors that are mostly rejections are reported as overload, and blame no release.
         let is_overload = |incident: &Incident| {
             let traffic = self.traffic.get(&incident.app).filter(|it| it.overload().is_some());
@@ -76,16 +78,30 @@ impl Report {
             let message = format!("{node} cannot write the history of metrics: {error}");
             finding(Severity::Warning, "history", message, "check the disk of its data directory")
         });
-        let overloaded = self.traffic.iter().filter(|(app, _)| is_app(app)).filter_map(|(app, traffic)| {
-            let message = format!("{app} is overloaded: {}", traffic.overload()?);
-            let next = format!(
-                "`ctl top --routes --app {app}` shows the busiest routes and clients; add capacity \
-                 with `ctl scale web MIN..MAX --app {app}`, or use `ctl app block`"
-            );
-            Some(finding(Severity::Warning, "overload", message, &next))
-        });
+        let overloaded =
+            self.traffic.iter().filter(|(app, _)| is_app(app)).filter_map(|(app, traffic)| {
+                let message = format!("{app} is overloaded: {}", traffic.overload()?);
+                Some(finding(
+                    Severity::Warning,
+                    "overload",
+                    message,
+                    &overload_advice(app, state, view),
+                ))
+            });
         overloaded.chain(incidents.map(incident_finding)).chain(unwritten).collect()
     }
+}
+
+fn overload_advice(app: &str, state: &State, view: &View) -> String {
+    let advice = match capacity::has_busy_instance(app, state, view) {
+        true => format!(
+            "add capacity with `ctl scale web MIN..MAX --app {app}`, or use `ctl app block`"
+        ),
+        false => "its instances use little CPU, so find what they wait for with `ctl db top` and \
+                  `ctl capacity`"
+            .to_owned(),
+    };
+    format!("`ctl top --routes --app {app}` shows the busiest routes and clients; {advice}")
 }
 
 fn traffic(recent: &History, balancers: &BTreeSet<String>) -> BTreeMap<String, Traffic> {

@@ -18,6 +18,9 @@ pub struct TierCapacity {
     pub headroom: f64,
     /// `cpu`, `thread`, `memory`, `disk`, `quota`, or the name of a node limit.
     pub bottleneck: String,
+    /// Other tiers or programs cause the bottleneck, so scaling this tier would not relieve it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_load: bool,
     /// What relieves the bottleneck, with commands in backticks.
     pub next: String,
     /// What `ctl grow` leaves to the operator.

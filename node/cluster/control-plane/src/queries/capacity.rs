@@ -17,6 +17,12 @@ use crate::state::{State, StoreKind, role_of};
 const EXHAUSTED: f64 = 0.1;
 /// A thread that is less busy is not reported, in thousandths of a core.
 const BUSY_THREAD: u32 = 500;
+/// A tier with a smaller part of what its fullest machines use does not cause their load.
+const MIN_OWN_SHARE: f64 = 0.2;
+/// Machines whose use differs by less are equally full.
+const SIMILAR_USE: f64 = 0.1;
+/// An instance that uses less, in thousandths of a core, mostly waits.
+const BUSY_INSTANCE: u32 = 200;
 
 const TIERS: [Role; 10] = {
     use Role::{Cache, Cdn, Db, Dns, Files, Lb, Queue, Redis, Web, Worker};
@@ -44,7 +50,8 @@ struct Bottleneck {
     headroom: f64,
     /// The tier's largest share of a node, which ranks tiers that run on the same machines.
     share: f64,
-    next: String,
+    /// `None` if other work causes it.
+    next: Option<String>,
 }
 
 struct Tier<'a> {
@@ -71,6 +78,15 @@ pub fn tiers(state: &State, view: &View) -> Vec<TierCapacity> {
     let rank = |tier: &TierCapacity| tier.headroom.max(EXHAUSTED);
     tiers.sort_by(|a, b| rank(&a.0).total_cmp(&rank(&b.0)).then(b.1.total_cmp(&a.1)));
     tiers.into_iter().map(|(tier, _)| tier).collect()
+}
+
+/// Whether a web instance of the app is busy computing, or has reached its CPU limit.
+pub fn has_busy_instance(app: &str, state: &State, view: &View) -> bool {
+    let limit = state.apps.get(app).and_then(|it| it.manifest()?.web.limits.millicpus);
+    let min = limit.map_or(BUSY_INSTANCE, |limit| BUSY_INSTANCE.min(limit / 2));
+    let mut usages =
+        state.processes_of(app, None).filter_map(|it| view.instance(it.node, it.id)?.usage);
+    usages.any(|usage| usage.millicpus >= min)
 }
 
 fn ratio(part: f64, whole: f64) -> f64 {
@@ -102,8 +118,11 @@ impl Tier<'_> {
             memory: used(Resource::Memory),
             disk: disk.map(used),
             headroom: first.headroom,
+            other_load: first.next.is_none(),
+            next: first.next.unwrap_or_else(|| {
+                format!("no advice: its machines' {} use is not attributed to it", first.name)
+            }),
             bottleneck: first.name,
-            next: first.next,
             decisions: Growth::of(self.role, self.state, self.view).decisions,
         };
         Some((tier, first.share))
@@ -177,7 +196,11 @@ impl Tier<'_> {
         };
         let remaining = ratio(used - lost.used + moved, total - lost.total);
         // An average would hide a node that is already full.
-        let fullest = uses.iter().map(|it| ratio(it.used, it.total)).fold(remaining, f64::max);
+        let fullest = uses.iter().map(|it| ratio(it.used, it.total)).fold(0.0, f64::max);
+        let is_cause = uses.iter().any(|it| {
+            ratio(it.used, it.total) + SIMILAR_USE >= fullest
+                && ratio(it.own, it.used) >= MIN_OWN_SHARE
+        });
         let name = match resource {
             Resource::Cpu => "cpu",
             Resource::Memory => "memory",
@@ -185,9 +208,9 @@ impl Tier<'_> {
         };
         Some(Bottleneck {
             name: name.to_owned(),
-            headroom: ((1.0 - fullest) * 100.0).round() / 100.0,
+            headroom: ((1.0 - fullest.max(remaining)) * 100.0).round() / 100.0,
             share: uses.iter().map(|it| ratio(it.own, it.total)).fold(0.0, f64::max),
-            next: self.relief(resource).unwrap_or_else(|| "use larger machines".to_owned()),
+            next: is_cause.then(|| self.advice(resource)),
         })
     }
 
@@ -203,19 +226,23 @@ impl Tier<'_> {
             processes.chain([self.role_use(node).busiest_thread])
         });
         let busiest = threads.max().filter(|it| *it >= BUSY_THREAD)?.min(1000);
-        let Bottleneck { share, next, .. } = self.bottleneck(Resource::Cpu)?;
+        let Bottleneck { share, .. } = self.bottleneck(Resource::Cpu)?;
         let next = match self.role {
             Role::Queue | Role::Redis => "divide the app, or use an outside service".to_owned(),
-            _ => next,
+            _ => self.advice(Resource::Cpu),
         };
         let headroom = f64::from((1000 - busiest) / 10) / 100.0;
-        Some(Bottleneck { name: "thread".to_owned(), headroom, share, next })
+        Some(Bottleneck { name: "thread".to_owned(), headroom, share, next: Some(next) })
     }
 
     /// The configured number of replicas of each of the tier's shards.
     fn replica_counts(&self) -> impl Iterator<Item = usize> {
         let stores = self.state.databases.values().filter(|it| it.kind.role() == self.role);
         stores.flat_map(|store| vec![self.state.replica_count(store); store.shards.len()])
+    }
+
+    fn advice(&self, resource: Resource) -> String {
+        self.relief(resource).unwrap_or_else(|| "use larger machines".to_owned())
     }
 
     /// Returns `None` if another node would take nothing from the present ones.
@@ -279,7 +306,7 @@ impl Tier<'_> {
                 name: name.to_owned(),
                 headroom: 1.0 - used,
                 share: 1.0,
-                next,
+                next: Some(next),
             });
         };
         let prefixes = match self.role {

@@ -94,3 +94,17 @@ fn a_busy_postgresql_is_advised_to_read_from_its_replicas() {
     assert_eq!(advice(false), "deploy photos with `[db] reads = \"replicas\"`");
     assert_eq!(advice(true), "add a node, then `ctl shard split photos`");
 }
+
+#[test]
+fn a_tier_is_not_blamed_for_other_programs_on_its_machines() {
+    for (host, bottleneck) in [((4, 0.95, 30), "cpu"), ((4, 0.1, 95), "disk")] {
+        let (state, mut view) = cluster([host; 3]);
+        for soft in view.soft.values_mut() {
+            soft.role_cpu = vec![threads(Some(Role::Db), 20, 10)];
+            soft.replica_use[0].bytes = 1;
+        }
+        let tiers = tiers(&state, &view);
+        assert_eq!(tiers[0].bottleneck, bottleneck);
+        assert!(tiers.iter().all(|it| it.other_load && !it.next.contains("ctl")), "{tiers:?}");
+    }
+}

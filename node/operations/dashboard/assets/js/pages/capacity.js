@@ -11,7 +11,9 @@ function report(tiers) {
   const [first] = tiers;
   if (!first) return empty("No node has reported its use yet.");
   return [
-    notice(toneOf(first), [h("strong", `First bottleneck: ${first.tier} (${first.bottleneck})`), h("p", "To add capacity: ", prose(first.next))]),
+    notice(toneOf(first), first.other_load
+      ? [h("strong", `First bottleneck: the machines' ${first.bottleneck}`), h("p", "Its use is not attributed to one tier. Check what else runs on them.")]
+      : [h("strong", `First bottleneck: ${first.tier} (${first.bottleneck})`), h("p", "To add capacity: ", prose(first.next))]),
     table(tiers, (it) => it.tier, {
       Tier: (it) => [h("strong", it.tier), h("div.muted", format.plural(it.nodes, "node"))],
       "Use of its machines": (it) => h("div.meters", meter("CPU", it.cpu), meter("Memory", it.memory), it.disk != null && meter("Disk", it.disk)),
