@@ -229,6 +229,16 @@ fn role_counts(roles: &BTreeMap<Role, RoleCount>, columns: Option<usize>, color:
     out
 }
 
+/// The control voters that are up, and all of them. Without a leader, a suspected one is not up.
+fn voters(status: &Status) -> (usize, usize) {
+    let voters = status.nodes.iter().filter(|it| it.control != ControlRole::Follower);
+    let is_up = |node: &&Node| {
+        node.state == NodeState::Alive
+            || (node.state == NodeState::Suspect && status.cluster.leader.is_some())
+    };
+    (voters.clone().filter(is_up).count(), voters.count())
+}
+
 /// The page of `ctl status`.
 pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64) -> String {
     let wide = columns.is_none();
@@ -237,14 +247,24 @@ pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64)
         Some(leader) => clean(leader),
         None => Tone::Bad.paint("unknown", color),
     };
-    let mut out = format!(
+    let (mut out, mut roles, (up, all)) = (String::new(), cluster.roles.clone(), voters(status));
+    if up < all {
+        roles.entry(Role::Control).and_modify(|count| count.have = up as u32);
+    }
+    if up < all && up * 2 <= all {
+        let label = Tone::Bad.paint("no quorum:", color);
+        out += &format!(
+            "{label} {up} of {all} control voters up; nothing can be changed; see `ctl doctor`\n"
+        );
+    }
+    out += &format!(
         "cluster {}  leader {leader}  index {}  seen from {}\n",
         clean(&cluster.name),
         cluster.index,
         clean(&cluster.answered_by)
     );
     if !cluster.roles.is_empty() {
-        out.push_str(&role_counts(&cluster.roles, columns, color));
+        out.push_str(&role_counts(&roles, columns, color));
     }
     for it in cluster.round_trips.iter().filter(|it| it.distant) {
         let (one, other) = (clean(&it.between.0), clean(&it.between.1));

@@ -33,7 +33,8 @@ pub use decisions::{autoscale, certificates, instances, placement, rollout, sche
 pub use plans::{generation, plan};
 pub use queries::view::{self, View};
 pub use queries::{
-    capacity, containers, lifecycle, links, losses, regions, sandbox, services, storage, volumes,
+    capacity, containers, failovers, lifecycle, links, losses, regions, sandbox, services, storage,
+    volumes,
 };
 pub use reconcile::{Action, reconcile};
 pub use state::command::{self, Answer, Command, DatabaseCommand, Outcome, Proposal};

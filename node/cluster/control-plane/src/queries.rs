@@ -7,6 +7,7 @@ pub mod capacity;
 pub mod containers;
 pub(crate) mod cpu;
 pub mod databases;
+pub mod failovers;
 pub(crate) mod growth;
 pub mod lifecycle;
 pub mod links;

@@ -3,6 +3,7 @@
 //! It runs on every node and acts only where the control replica leads. It never decides that it
 //! leads: the proposal of a deposed leader is not committed, and only commits have an effect.
 
+mod primaries;
 mod voters;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use rung_proto::Code;
 use rung_proto::api::NodeState;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
+use self::primaries::PrimaryEvents;
 use crate::control::{Control, ProposeFailure};
 use crate::doctor::clocks;
 use crate::host::Host;
@@ -38,7 +40,12 @@ pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
         cx.watch(host.soft.watch_others(), || Message::Changed);
         cx.notify(Message::Reconcile);
         let timer = cx.timer(|| Message::Reconcile);
-        Leader { host: Arc::clone(&host), timer, changing_voters: false }
+        Leader {
+            host: Arc::clone(&host),
+            timer,
+            changing_voters: false,
+            primaries: PrimaryEvents::default(),
+        }
     })
 }
 
@@ -52,6 +59,7 @@ struct Leader {
     host: Arc<Host>,
     timer: Timer,
     changing_voters: bool,
+    primaries: PrimaryEvents,
 }
 
 impl Actor for Leader {
@@ -63,6 +71,7 @@ impl Actor for Leader {
             Message::Changed => self.timer.set_at_most(DEBOUNCE),
             Message::VoterChangeEnded => self.changing_voters = false,
             Message::Reconcile => {
+                self.primaries.observe(&self.host);
                 let is_quiet = match self.host.control.led_group() {
                     Some(group) => self.reconcile(&group, cx).await,
                     None => false,
@@ -110,6 +119,7 @@ impl Leader {
             }
         }
         placements.extend(self.liveness_notes(&view));
+        placements.extend(self.primaries.notes(&state));
         if placements.is_empty() && rest.is_empty() {
             return is_quiet(&state, &view, view.now_ms + QUIET_INTERVAL_MS);
         }

@@ -1,11 +1,8 @@
 //! The events that are shown beside the metrics.
 
-use std::collections::BTreeMap;
-
 use rung_control_plane::State;
+use rung_control_plane::failovers::Failover;
 use rung_proto::api::{Event, Marker};
-use rung_proto::soft::{CopyKind, Shared};
-use rung_proto::{GroupId, NodeId};
 use rung_series::Cluster;
 
 pub fn of_event(event: &Event) -> Option<Marker> {
@@ -32,52 +29,14 @@ pub fn cluster(state: &State) -> Cluster {
     }
 }
 
-/// Detects that this node has taken over as a primary. The control log has no event for that,
-/// because each store elects its primary itself.
-#[derive(Default)]
-pub struct Failovers {
-    /// The highest epoch that was seen for each group, and its primary.
-    primaries: BTreeMap<GroupId, (u64, NodeId)>,
-}
-
-impl Failovers {
-    pub fn observe<'a>(
-        &mut self,
-        me: NodeId,
-        nodes: impl Iterator<Item = &'a Shared>,
-        state: &State,
-        at_ms: u64,
-    ) -> Vec<Marker> {
-        let before = std::mem::take(&mut self.primaries);
-        let mut markers = Vec::new();
-        for (node, copy) in nodes.flat_map(|it| it.databases.iter().map(|copy| (it.node, copy))) {
-            let previous = before.get(&copy.group).copied();
-            let current = (copy.kind == CopyKind::Primary).then_some((copy.epoch, node));
-            if let Some(latest) = current.max(previous) {
-                let known = self.primaries.entry(copy.group).or_insert(latest);
-                *known = latest.max(*known);
-            }
-            if let Some((epoch, former)) = previous
-                && current == Some((copy.epoch, me))
-                && former != me
-                && copy.epoch > epoch
-            {
-                let (name, store) = (state.node_name(me), &copy.database);
-                let shard = match copy.shard {
-                    0 => String::new(),
-                    shard => format!(" shard {shard}"),
-                };
-                let former = state.node_name(former);
-                markers.push(Marker {
-                    at_ms,
-                    kind: "failover".to_owned(),
-                    // The stores of queues and buckets are named `queue/APP` and `files/APP`.
-                    app: store.rsplit('/').next().map(str::to_owned),
-                    message: format!("{name} replaced {former} as the primary of {store}{shard}"),
-                    node: Some(name),
-                });
-            }
-        }
-        markers
+/// Unlike its event, this marker needs no control quorum.
+pub fn of_failover(failover: Failover, state: &State, at_ms: u64) -> Marker {
+    let (name, former) = (state.node_name(failover.node), state.node_name(failover.former));
+    Marker {
+        at_ms,
+        kind: "failover".to_owned(),
+        app: Some(failover.app),
+        message: format!("{name} replaced {former} as the primary of {}", failover.shard),
+        node: Some(name),
     }
 }

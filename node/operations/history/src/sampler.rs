@@ -6,11 +6,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use rung_admin::Backend;
+use rung_control_plane::failovers::Failovers;
 use rung_host::clock::now_ms;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{Sampler, until_next_sample};
 
-use crate::markers::{self, Failovers};
+use crate::markers;
 use crate::placement::{Holders, max_frame_bytes};
 use crate::{Recorder, peers};
 
@@ -83,8 +84,9 @@ impl SamplerActor {
         self.marked_index = state.index;
         let (mine, others) = (host.soft.mine(), Arc::clone(&host.soft.watch_others().borrow()));
         let nodes = others.values().chain([&mine]);
+        let own = self.failovers.observe(nodes, &state).into_iter().filter(|it| it.node == host.id);
         // The failover happened during the step that ends now.
-        markers.extend(self.failovers.observe(host.id, nodes, &state, now_ms.saturating_sub(1000)));
+        markers.extend(own.map(|it| markers::of_failover(it, &state, now_ms.saturating_sub(1000))));
         markers.iter().for_each(|marker| self.sampler.mark(marker));
     }
 
