@@ -68,7 +68,7 @@ pub enum Arm {
 pub struct Trials {
     records: BTreeMap<u32, Record>,
     trials: BTreeMap<u32, Trial>,
-    /// The watched release, and when it got its first request.
+    /// The watched rollout, and when it got its first request.
     watch: Option<(u32, u64)>,
     /// The requests of all routes that are still to be split.
     to_compare: u32,
@@ -88,10 +88,10 @@ impl Trials {
         record.failures += 1.0;
     }
 
-    /// Whether chance must decide which release gets a request that was meant for `release`.
-    pub fn splits(&mut self, release: u32, route: u32, now_ms: u64) -> bool {
-        if self.watch.is_none_or(|(watched, _)| watched != release) {
-            (self.watch, self.to_compare) = (Some((release, now_ms)), 0);
+    /// Whether chance must decide which release gets a request that was meant for the new one.
+    pub fn splits(&mut self, rollout: u32, route: u32, now_ms: u64) -> bool {
+        if self.watch.is_none_or(|(watched, _)| watched != rollout) {
+            (self.watch, self.to_compare) = (Some((rollout, now_ms)), 0);
             self.trials.clear();
             self.records.values_mut().for_each(|record| record.advance(now_ms));
         }

@@ -89,7 +89,9 @@ pub use metrics::{
     AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, ReleaseMetrics, RequestMetrics,
 };
 pub use networks::Networks;
-pub use table::{AppRoute, HashKey, Place, Policy, RateLimit, RoutingTable, Target, TargetState};
+pub use table::{
+    AppRoute, HashKey, Place, Policy, RateLimit, Rollout, RoutingTable, Target, TargetState,
+};
 pub use tls::{Certificate, covers};
 pub use tracer::{RequestSpan, TraceParent, Tracer};
 pub use trusted_proxy::client_address;

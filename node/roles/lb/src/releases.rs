@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rung_proto::InstanceId;
 
 use crate::metrics::{Counters, ReleaseMetrics, RequestMetrics};
-use crate::table::AppRoute;
+use crate::table::{AppRoute, Rollout};
 
 /// How long counters are still reported after the last table and request that used them.
 const LINGER_MS: u64 = 120_000;
@@ -27,6 +27,7 @@ pub(crate) struct Releases {
     current: Arc<Release>,
     /// The instances of other releases. Empty except during a deploy.
     others: BTreeMap<InstanceId, Arc<Release>>,
+    pub rollout: Rollout,
 }
 
 impl Releases {
@@ -35,9 +36,9 @@ impl Releases {
         instance.and_then(|id| self.others.get(&id)).unwrap_or(&self.current)
     }
 
-    /// Whether an instance runs another release than the current one.
+    /// Whether an instance runs the release or the variables that are being watched.
     pub fn is_incoming(&self, instance: InstanceId) -> bool {
-        self.others.contains_key(&instance)
+        self.rollout.incoming.contains(&instance)
     }
 }
 
@@ -58,7 +59,7 @@ impl KnownReleases {
             })
         };
         if route.bucket_of.is_some() {
-            return Releases { current: new(0), others: BTreeMap::new() };
+            return Releases { current: new(0), ..Releases::default() };
         }
         let mut known = |number: u32| {
             let entry = self.releases.entry((route.name.clone(), number));
@@ -68,7 +69,7 @@ impl KnownReleases {
         };
         let others = route.instance_releases.iter().filter(|(_, it)| **it != route.release);
         let others = others.map(|(id, number)| (*id, known(*number))).collect();
-        Releases { current: known(route.release), others }
+        Releases { current: known(route.release), others, rollout: route.rollout.clone() }
     }
 
     pub fn expire(&mut self, now_ms: u64) {

@@ -24,10 +24,9 @@ impl Forwarding<'_> {
         new: &Instance,
         record: &mut Record,
     ) -> Option<Admitted> {
-        let (release, now_ms) =
-            (app.releases.of(Some(new.id)).number, self.worker.shared.ms(self.started));
+        let (rollout, now_ms) = (app.releases.rollout.id, self.worker.shared.ms(self.started));
         record.compared =
-            app.releases.is_incoming(new.id) && trials(app).splits(release, record.route, now_ms);
+            app.releases.is_incoming(new.id) && trials(app).splits(rollout, record.route, now_ms);
         if !record.compared || self.session.random.below(2) == 0 {
             return None;
         }

@@ -12,6 +12,15 @@ use crate::networks::Networks;
 /// Also limits the wait for a response, which follows the sync of a whole upload.
 const BUCKET_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// A deploy or a change of variables that is being watched.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Rollout {
+    /// Differs from that of the app's previous rollout.
+    pub id: u32,
+    /// The instances that are compared with those on standby.
+    pub incoming: BTreeSet<InstanceId>,
+}
+
 /// Every app, where it is reached, and its instances.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct RoutingTable {
@@ -58,10 +67,11 @@ pub struct AppRoute {
     pub error_pages: Vec<CustomPage>,
     /// The instances that speak cleartext HTTP/2. During a deploy, the others may not.
     pub h2c_instances: BTreeSet<InstanceId>,
-    /// The current release. While an instance is on standby, the others are being watched.
+    /// The current release.
     pub release: u32,
     /// The release of each instance. The default is the current one.
     pub instance_releases: BTreeMap<InstanceId, u32>,
+    pub rollout: Rollout,
     /// Binds a client to an instance by a cookie.
     pub sticky: bool,
     /// How long a request, a response or a tunnel may be silent; the balancer's own
@@ -106,6 +116,7 @@ impl AppRoute {
             h2c_instances: BTreeSet::new(),
             release: 0,
             instance_releases: BTreeMap::new(),
+            rollout: Rollout::default(),
             sticky: false,
             idle_timeout: None,
             buffer: None,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rung_consensus::Consensus;
 use rung_control_plane::databases::{Blobs, copies, is_to_vote};
+use rung_control_plane::operation::VOTE_FORMAT;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::soft_state::Urgency;
@@ -118,7 +119,9 @@ fn statuses(storage: &Storage, state: &State, view: &View) -> Vec<CopyStatus> {
         CopyStatus { archive, scrub, ..status }
     };
     let replicas = storage.replicas();
-    replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external()).collect()
+    let all = replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external());
+    all.map(|it| CopyStatus { is_changing: it.is_changing && state.format >= VOTE_FORMAT, ..it })
+        .collect()
 }
 
 /// Whether this node serves all shards of a kind that are assigned to it.
@@ -182,6 +185,7 @@ fn copy_status(
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     };
     if let Some(sealed) = &copy.sealed {
         (told.epoch, told.sequence) = (sealed.committed.epoch, sealed.committed.sequence);
@@ -193,6 +197,7 @@ fn copy_status(
         let status = group.status();
         let status = status.borrow();
         told.epoch = status.term;
+        told.is_changing = status.changing;
         told.voters = status.voters.iter().copied().collect();
         told.learners = status.learners.iter().copied().collect();
         is_alone = status.voters.len() > 1

@@ -22,6 +22,7 @@ const PROCESSES: &str = r#"
 [web]
 command = "test -e $FLAGS/web || /usr/bin/python3 server.py & sh run web 0"
 health = "/up"
+auto_rollback = false
 [worker.mail]
 command = "sh run mail 0"
 [worker.slow]

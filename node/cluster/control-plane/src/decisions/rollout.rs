@@ -1,4 +1,4 @@
-//! Watches a deploy on live traffic.
+//! Watches a deploy or a change of variables on live traffic.
 //!
 //! Traffic moves to the new instances as they become healthy, but the old ones stay on standby.
 //! When a route newly fails, load balancers split its next requests randomly between both
@@ -16,7 +16,7 @@ use rung_bundle::Manifest;
 use rung_proto::api::{LogMatch, StepState};
 use rung_proto::outcome::{Outcome, route_name};
 use rung_proto::trials::Arm;
-use rung_proto::{Code, Failure, InstanceId};
+use rung_proto::{Code, Failure, InstanceId, OperationId};
 
 pub use self::comparison::Comparison;
 use self::comparison::{Decision, Sample};
@@ -26,7 +26,7 @@ use crate::queries::view::View;
 use crate::state::command::Command;
 use crate::state::operation::{OperationRecord, StepRecord, StepUpdate, Work};
 use crate::state::projects;
-use crate::state::rollout::{FORMAT, Watch};
+use crate::state::rollout::{ENV_FORMAT, FORMAT, Watch};
 use crate::state::{AppRecord, InstanceRecord, State};
 /// The longest watch, from the first healthy instance on.
 const MAX_WATCH_MS: u64 = 30_000;
@@ -45,7 +45,7 @@ const SHOWN_ROUTES: usize = 5;
 pub(crate) const UNWATCHED: &str =
     "warning: the watch timed out without a result; check the release's errors in `ctl status`";
 
-/// Adds the watch to the steps of a deploy.
+/// Adds the watch to the steps of a deploy, or of a change of variables if the release is current.
 pub(crate) fn add_steps(
     steps: &mut Vec<StepRecord>,
     app: &AppRecord,
@@ -54,10 +54,11 @@ pub(crate) fn add_steps(
 ) {
     let serves_http = |it: &Manifest| it.has_web() && it.service().is_none_or(|it| !it.is_tcp);
     let Some((previous, old)) = app.current.zip(app.current_manifest()) else { return };
-    if state.format < FORMAT
+    let previous_env = (release == previous).then_some(app.env_version);
+    if state.format < previous_env.map_or(FORMAT, |_| ENV_FORMAT)
         || manifest.web.auto_rollback == Some(false)
         || !(serves_http(manifest) && serves_http(old))
-        || projects::runs_alike(old, manifest, None)
+        || (previous_env.is_none() && projects::runs_alike(old, manifest, None))
         || !projects::changed_stateful(old, manifest).is_empty()
         || manifest.is_private() != old.is_private()
     {
@@ -66,8 +67,8 @@ pub(crate) fn add_steps(
     let start_ms = u64::try_from(manifest.web.start_timeout().as_millis()).unwrap_or(u64::MAX);
     let step = |dc: Option<String>| {
         let place = dc.as_ref().map(|dc| format!(" in {dc}")).unwrap_or_default();
-        let watch = Watch { app: app.name.clone(), release, previous, dc };
-        let name = format!("watch release {release} on live traffic{place}");
+        let watch = Watch { app: app.name.clone(), release, previous, dc, previous_env };
+        let name = format!("watch {} on live traffic{place}", watch.names()[0]);
         StepRecord::new(
             name,
             Work::Watch(Box::new(watch)),
@@ -103,10 +104,19 @@ fn standby_watches<'a>(
     })
 }
 
-/// Whether load balancers put the instances that a new release has replaced on standby.
-pub fn has_standby(app: &AppRecord, state: &State) -> bool {
-    !app.targets.is_empty()
-        && standby_watches(&app.name, state).any(|(operation, ..)| !operation.undoing)
+/// The rollout for which load balancers put the replaced instances on standby.
+pub fn standby<'a>(app: &'a AppRecord, state: &'a State) -> Option<(OperationId, &'a Watch)> {
+    let (operation, _, watch) = standby_watches(&app.name, state).find(|it| !it.0.undoing)?;
+    (watch.previous_env.is_some() || !app.targets.is_empty()).then_some((operation.id, watch))
+}
+
+/// The running web instances that this one replaces in a watched change of variables.
+pub fn predecessors(id: InstanceId, state: &State) -> Option<Vec<&InstanceRecord>> {
+    let new = state.instances.get(&id).filter(|it| it.process.is_none())?;
+    let (_, watch) = standby(state.apps.get(&new.app)?, state)?;
+    let old = state.processes_of(&new.app, None);
+    (watch.previous_env.is_some() && watch.is_new(new))
+        .then(|| old.filter(|it| watch.is_old(it) && !it.drain).collect())
 }
 
 /// The release whose pages visitors get: one that is being watched, or else the current one.
@@ -119,9 +129,7 @@ pub fn serving_release(app: &AppRecord, state: &State) -> Option<u32> {
 /// Whether an old instance must keep running, for the comparison or for an instant rollback.
 pub(crate) fn retains(instance: &InstanceRecord, dc: &str, state: &State) -> bool {
     standby_watches(&instance.app, state).any(|(_, step, watch)| {
-        watch.previous == instance.release
-            && watch.dc.as_deref() == Some(dc)
-            && step.state != StepState::Done
+        watch.is_old(instance) && watch.dc.as_deref() == Some(dc) && step.state != StepState::Done
     })
 }
 
@@ -181,13 +189,13 @@ impl Watching<'_> {
         (until_ms.saturating_sub(BASELINE_MS), until_ms)
     }
 
-    /// The instance, if it runs the new release.
+    /// The instance, if it runs the new release or variables.
     pub fn new_instance<'s>(
         &self,
         id: Option<InstanceId>,
         state: &'s State,
     ) -> Option<&'s InstanceRecord> {
-        state.instances.get(&id?).filter(|instance| instance.release == self.watch.release)
+        state.instances.get(&id?).filter(|instance| self.watch.is_new(instance))
     }
 
     /// Judges by the app's newest `requests`, and by those of the `baseline`.
@@ -204,7 +212,7 @@ impl Watching<'_> {
             return done("it was watched in another data center".to_owned());
         }
         let placed = state.processes_of(&self.watch.app, None);
-        let new = Vec::from_iter(placed.filter(|it| it.release == self.watch.release && !it.drain));
+        let new = Vec::from_iter(placed.filter(|it| self.watch.is_new(it) && !it.drain));
         let has_traffic = self.has_traffic(requests, state, view.now_ms);
         if self.step.reached == 0 {
             return match new.iter().any(|it| view.is_healthy(it.node, it.id)) {
@@ -239,17 +247,18 @@ impl Watching<'_> {
 
     /// Ends the step for a release that stays, although some of its routes are worse.
     fn warn(&self, comparison: &Comparison) -> StepUpdate {
-        let Watch { app, release, previous, .. } = self.watch;
+        let (Watch { app, previous_env, .. }, [release, previous]) =
+            (self.watch, self.watch.names());
         let routes = match &comparison.regressions[..] {
             [] => comparison.new.to_string(),
             routes => shorten(routes, "; "),
         };
-        let message =
-            format!("{app} release {release} does worse than release {previous}: {routes}");
+        let message = format!("{app} {release} does worse than {previous}: {routes}");
         let next = match &comparison.broken_by_rollback[..] {
-            [] => format!("`ctl rollback {app}` returns to release {previous}"),
+            _ if previous_env.is_some() => "to undo it, set the previous values".to_owned(),
+            [] => format!("`ctl rollback {app}` returns to {previous}"),
             routes => format!(
-                "it was not rolled back, because release {previous} now fails {}; deploy a fix",
+                "it was not rolled back, because {previous} now fails {}; deploy a fix",
                 shorten(routes, ", ")
             ),
         };
@@ -267,15 +276,18 @@ impl Watching<'_> {
         log: &str,
         state: &State,
     ) -> StepUpdate {
-        let Watch { app, release, previous, .. } = self.watch;
-        let what = format!("{app} release {release} fails more requests than release {previous}");
+        let (Watch { app, previous_env, .. }, [release, previous]) =
+            (self.watch, self.watch.names());
+        let what = format!("{app} {release} fails more requests than {previous}");
         let Comparison { new, old, .. } = comparison;
         let mut why = format!(
-            "on release {release}, {new}; on release {previous} at the same time, {old}\n\
+            "on {release}, {new}; on {previous} at the same time, {old}\n\
              failing routes: {routes}"
         );
-        let record = state.apps.get(app).and_then(|app| app.releases.get(release));
-        if record.is_some_and(|it| it.manifest.release_command().is_some()) {
+        let record = state.apps.get(app).and_then(|app| app.releases.get(&self.watch.release));
+        if previous_env.is_none()
+            && record.is_some_and(|it| it.manifest.release_command().is_some())
+        {
             why.push_str(
                 "\nthe release command has run, and the rollback does not undo its migrations",
             );
@@ -283,14 +295,14 @@ impl Watching<'_> {
         if !comparison.untried.is_empty() {
             let routes = shorten(&comparison.untried, ", ");
             why.push_str(&format!(
-                "\ncheck these routes, which release {previous} has hardly served since: {routes}"
+                "\ncheck these routes, which {previous} has hardly served since: {routes}"
             ));
         }
         if !log.is_empty() {
             why.push_str(&format!("\nlast log lines:\n{log}"));
         }
         let failure = Failure::new(Code::AppFailed, &what).because(why).next(format!(
-            "see `ctl logs {app}`; to deploy it anyway, set auto_rollback = false under [web]"
+            "see `ctl logs {app}`; to proceed anyway, set auto_rollback = false under [web]"
         ));
         StepUpdate { failure: Some(failure), ..self.update(StepState::Failed, what) }
     }

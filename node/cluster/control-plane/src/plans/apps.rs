@@ -238,6 +238,9 @@ pub(super) fn set_env(
         operation.compensation = roll_out(name, None, ("", Order::Back), drain_ms(app), state);
         operation.compensation.insert(0, step("restore the previous variables", restore));
     }
+    if let Some(current) = app.current.zip(app.current_manifest()) {
+        crate::decisions::rollout::add_steps(&mut operation.steps, app, current, state);
+    }
     if needs_build {
         operation.set_effect(Effect::OutdatesBuild, state.format);
     }

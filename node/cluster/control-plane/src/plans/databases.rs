@@ -10,7 +10,7 @@ use crate::queries::databases::{cannot_lead, postgres};
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::formats::not_yet;
-use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::operation::{NewOperation, StepRecord, VOTE_FORMAT, Work, app_subject};
 use crate::state::{AppRecord, DatabaseRecord, ShardRecord, State, StoreKind};
 
 /// Copies of a database that nobody said a number for: a primary and two replicas.
@@ -120,6 +120,14 @@ pub(super) fn wait_step(app: &str, kind: StoreKind) -> StepRecord {
     StepRecord::new(format!("wait for {}", kind.describe(app)), serves, STEP_MS)
 }
 
+/// Waits until new stores can fail over.
+pub(super) fn vote_step(stores: Vec<String>, state: &State) -> Option<StepRecord> {
+    const TIMEOUT_MS: u64 = 60_000;
+    let is_needed = state.format >= VOTE_FORMAT && state.nodes.len() > 1 && !stores.is_empty();
+    let work = Work::ReplicasVote { stores };
+    is_needed.then(|| StepRecord::new("wait for the replicas to vote", work, TIMEOUT_MS))
+}
+
 /// The command that gives a new database its locale. An existing one must have it already.
 pub(super) fn with_locale(
     name: &str,
@@ -162,7 +170,7 @@ pub(super) fn create(
         result: format!("the database {name} is ready"),
         subjects: vec![database_subject(name)],
         initial,
-        steps: vec![wait],
+        steps: [wait].into_iter().chain(vote_step(vec![name.to_owned()], state)).collect(),
         compensation: Vec::new(),
     }))
 }

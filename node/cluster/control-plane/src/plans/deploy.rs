@@ -48,7 +48,8 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let drain = existing.map_or(0, drain_ms).max(turnover_ms(manifest));
 
     let mut steps = build_steps(manifest, number, state, view)?;
-    let (mut initial, waits) = stores(manifest, &verifiers, state, view)?;
+    let Stores { create: mut initial, waits, new: new_stores } =
+        stores(manifest, &verifiers, state, view)?;
     if !steps.is_empty() && !initial.is_empty() {
         // A failed build leaves no database behind.
         steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
@@ -89,6 +90,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if let Some(existing) = existing {
         crate::decisions::rollout::add_steps(&mut steps, existing, (number, manifest), state);
     }
+    steps.extend(databases::vote_step(new_stores, state));
     let mut compensation = compensation(existing, manifest, number, drain, state);
     if let Some(app @ AppRecord { current: Some(current), .. }) = adopting {
         compensation.insert(0, adoption::resume(app, *current, state));
@@ -176,13 +178,20 @@ fn build_steps(
     Ok(platforms.into_iter().map(step).collect())
 }
 
+struct Stores {
+    create: Vec<Command>,
+    waits: Vec<StepRecord>,
+    /// The stores that no finished deploy has used. A failed one may have created them.
+    new: Vec<String>,
+}
+
 /// The commands that create the app's stores, and the steps that wait for them.
 fn stores(
     manifest: &Manifest,
     verifiers: &Verifiers,
     state: &State,
     view: &View,
-) -> Result<(Vec<Command>, Vec<StepRecord>), Failure> {
+) -> Result<Stores, Failure> {
     let (name, mut commands, mut steps) = (&manifest.name, Vec::new(), Vec::new());
     let database = manifest.db.map(|db| {
         databases::kind_of_database(name, db.engine, state, view).map(|kind| (kind, db.replicas))
@@ -190,14 +199,17 @@ fn stores(
     let queues = manifest.queues().map(|queue| (StoreKind::Queue, queue.replicas));
     let bucket = manifest.local_bucket().map(|bucket| (StoreKind::Files, bucket.replicas));
     let redis = manifest.redis.map(|redis| (StoreKind::Redis, redis.replicas));
+    let is_first = state.apps.get(name).is_none_or(|app| app.current.is_none());
+    let mut new = Vec::new();
     for (kind, replicas) in [database.transpose()?, queues, bucket, redis].into_iter().flatten() {
         let verifier = verifiers.get(&kind.role()).cloned();
         let (create, wait) = databases::creation(name, kind, replicas + 1, verifier, state)?;
+        new.extend((is_first || wait.is_some()).then(|| kind.name_for(name)));
         commands.extend(create);
         steps.extend(wait);
     }
     commands.extend(databases::with_locale(name, manifest.db.and_then(|db| db.locale), state)?);
-    Ok((commands, steps))
+    Ok(Stores { create: commands, waits: steps, new })
 }
 
 fn put_release(

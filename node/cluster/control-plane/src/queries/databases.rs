@@ -5,6 +5,7 @@
 //! has left the set keeps its replica for as long as the group counts on it.
 
 mod blobs;
+mod missing_votes;
 pub(crate) mod node_removal;
 pub mod postgres;
 pub mod recovery;
@@ -21,6 +22,7 @@ use crate::queries::lifecycle::ReplicaState;
 use crate::queries::view::View;
 use crate::state::{ShardRecord, State};
 pub use blobs::Blobs;
+pub(crate) use missing_votes::missing_votes;
 pub use spread::shards_told;
 pub(crate) use spread::{rows_that_would_go, slots_in_place, slots_placed};
 pub use votes::best_voters;

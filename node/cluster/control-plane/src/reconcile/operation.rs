@@ -117,6 +117,21 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         Work::DatabaseUpgrade(work) => {
             databases::postgres::upgrade::progress(operation, work, state, view)
         }
+        Work::ReplicasVote { stores } => match databases::missing_votes(stores, state, view) {
+            None => Progress::Reached,
+            Some(missing)
+                if missing.is_pending && view.now_ms < step.started_ms + step.budget_ms =>
+            {
+                Progress::Waiting(missing.summary)
+            }
+            Some(missing) => {
+                let note = format!(
+                    "warning: {}, so it may not survive the loss of a node; see `ctl doctor`",
+                    missing.summary
+                );
+                return Some(update(StepState::Done, note));
+            }
+        },
         Work::Watch(watch) => {
             let converged = Work::Converged {
                 app: watch.app.clone(),

@@ -233,6 +233,8 @@ impl StepRecord {
                 crate::state::passwords::FORMAT
             }
             Work::Balanced { .. } => Scheduling::FORMAT,
+            Work::ReplicasVote { .. } => super::operation::VOTE_FORMAT,
+            Work::Watch(watch) if watch.previous_env.is_some() => super::rollout::ENV_FORMAT,
             Work::Watch(_) => crate::state::rollout::FORMAT,
             Work::Split { .. } => Scheduling::GROW_FORMAT,
             Work::AtHome { .. } => Regions::FORMAT,

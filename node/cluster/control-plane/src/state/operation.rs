@@ -49,6 +49,8 @@ pub enum Work {
     Upgrade(Box<UpgradeTask>),
     /// Every shard of the database has a primary that serves.
     DatabaseServes { database: String },
+    /// The replicas of new stores vote. At its deadline, the step only warns.
+    ReplicasVote { stores: Vec<String> },
     /// The copy on the node is the primary of the shard.
     PrimaryOn { database: String, shard: u32, node: NodeId },
     /// Every survivor has accepted the new generation; then one is taken.
@@ -92,6 +94,9 @@ pub enum Work {
     /// Fails if a restore is incomplete. `missing` lists what was known to be at its start.
     RestoreComplete { missing: Vec<String> },
 }
+
+/// The first format with [`Work::ReplicasVote`].
+pub const VOTE_FORMAT: u32 = 20;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StepRecord {

@@ -1,9 +1,13 @@
-//! The step that watches a deploy on live traffic; see [`crate::decisions::rollout`].
+//! The step that watches a rollout on live traffic; see [`crate::decisions::rollout`].
 
 use serde::{Deserialize, Serialize};
 
+use super::InstanceRecord;
+
 /// The first format with [`super::operation::Work::Watch`].
 pub const FORMAT: u32 = 18;
+/// The first format that watches a change of variables.
+pub const ENV_FORMAT: u32 = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Watch {
@@ -12,4 +16,27 @@ pub struct Watch {
     pub previous: u32,
     /// The data center whose old instances are on standby. Without one, the step only warns.
     pub dc: Option<String>,
+    /// In a change of variables, their version before it. Both releases are then the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_env: Option<u64>,
+}
+
+impl Watch {
+    pub fn is_new(&self, instance: &InstanceRecord) -> bool {
+        instance.release == self.release
+            && self.previous_env.is_none_or(|it| instance.env_version > it)
+    }
+
+    pub fn is_old(&self, instance: &InstanceRecord) -> bool {
+        instance.release == self.previous && !self.is_new(instance)
+    }
+
+    /// What the new and the old instances are called in messages.
+    pub(crate) fn names(&self) -> [String; 2] {
+        match self.previous_env {
+            Some(_) => ["new", "previous"]
+                .map(|it| format!("release {} with the {it} variables", self.release)),
+            None => [self.release, self.previous].map(|it| format!("release {it}")),
+        }
+    }
 }

@@ -132,6 +132,7 @@ mod tests {
                 abstains: false,
                 is_unfit: false,
                 blocker: None,
+                is_changing: false,
             });
             view.soft.insert(node, soft.into());
             view.members.insert(node, Liveness { state: NodeState::Alive, since_ms: 0 });

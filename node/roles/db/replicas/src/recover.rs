@@ -197,5 +197,6 @@ pub fn status(
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     })
 }

@@ -98,6 +98,7 @@ fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> 
         learners: raft.learners.into_iter().collect(),
         is_unfit: kind == CopyKind::Replica && report.defect.is_some(),
         blocker: report.blocker,
+        is_changing: raft.changing,
         problem: report.problem.or(report.defect.map(|it| it.to_string())),
         snapshot_bytes: 0,
         last: last.map(|it| LogPlace { term: it.timeline.into(), index: report.position }),

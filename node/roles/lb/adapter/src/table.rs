@@ -8,7 +8,8 @@ use rung_bundle::Balance;
 use rung_control_plane::state::AppRecord;
 use rung_control_plane::{State, rollout};
 use rung_lb::{
-    AppRoute, HashKey, Networks, Place, Policy, RateLimit, RoutingTable, Target, TargetState,
+    AppRoute, HashKey, Networks, Place, Policy, RateLimit, Rollout, RoutingTable, Target,
+    TargetState,
 };
 use rung_membership::MembershipView;
 use rung_proto::soft::{InstanceState, InstanceStatus, Shared};
@@ -84,9 +85,8 @@ pub fn routes<'a>(
         };
         let mut targets = targets_of(None, None, 0);
         let instance_releases = instance_releases(&instances);
-        if rollout::has_standby(app, state) {
-            set_standby(&mut targets, |id| instance_releases.get(&id).copied() == app.current);
-        }
+        let rollout = watched(app, &instance_releases, state);
+        set_standby(&mut targets, |id| !rollout.incoming.contains(&id));
         set_warm(&mut targets, |node| state.is_away(node, app.web_home()));
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
@@ -111,6 +111,7 @@ pub fn routes<'a>(
             // During the first deploy, no release is current yet.
             release: app.current.or(app.releases.keys().next_back().copied()).unwrap_or(0),
             instance_releases,
+            rollout,
             sticky: routing.sticky,
             rate: routing.rate.map(|rate| RateLimit {
                 per_second: f64::from(rate.requests) / f64::from(rate.per_s),
@@ -163,6 +164,16 @@ pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<A
         })
     };
     state.apps.values().filter_map(route).collect()
+}
+
+/// It has no instances unless a rollout is being watched.
+fn watched(app: &AppRecord, releases: &BTreeMap<InstanceId, u32>, state: &State) -> Rollout {
+    let Some((operation, watch)) = rollout::standby(app, state) else { return Rollout::default() };
+    let incoming = releases.iter().filter(|(id, release)| match watch.previous_env {
+        Some(_) => state.instances.get(id).is_some_and(|it| watch.is_new(it)),
+        None => Some(**release) != app.current,
+    });
+    Rollout { id: operation.0 as u32, incoming: incoming.map(|(id, _)| *id).collect() }
 }
 
 /// Each ready instance of the new release replaces one old instance in its data center.

@@ -21,7 +21,7 @@ async fn the_old_release_gets_requests_only_of_a_route_that_newly_fails() {
     let mut table = one_app(&[old.address, new[0].address, new[1].address]);
     let app = &mut table.apps[0];
     (app.instances[0].state, app.has_queue) = (TargetState::Standby, true);
-    app.instance_releases = [(InstanceId(2), 1), (InstanceId(3), 1)].into();
+    app.rollout.incoming = [InstanceId(2), InstanceId(3)].into();
     let balancer = Balancer::start(config(), None).unwrap();
     balancer.update(table).await;
     let mut client = Client::connect(&balancer).await;

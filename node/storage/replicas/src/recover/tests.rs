@@ -100,6 +100,7 @@ pub(crate) fn peer(generation: u64, group: GroupId) -> Shared {
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     };
     NodeSoftState { databases: vec![copy], ..NodeSoftState::new(NodeId(2), Incarnation(1)) }.into()
 }

@@ -81,6 +81,7 @@ pub(crate) fn copy(group: GroupId, kind: CopyKind, voters: &[NodeId]) -> CopySta
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     }
 }
 

@@ -127,7 +127,7 @@ fn an_app_without_traffic_passes_at_once() {
 fn a_good_release_passes_early_and_then_the_old_instance_stops() {
     let mut world = watched(|_| {});
     let (state, app) = (&world.machine.state, &world.machine.state.apps["shop"]);
-    assert!(has_standby(app, state));
+    assert!(standby(app, state).is_some());
     assert_eq!((world.releases(), serving_release(app, state)), (vec![1, 2], Some(2)));
     world.serve(2, 99, 200, false);
     world.view.now_ms += MIN_WATCH_MS;

@@ -98,9 +98,10 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
             databases::postgres::citus::replicated(database, *shard, state, view)
         }
         // `advance` handles it, because it needs the operation.
-        Work::DatabaseUpgrade(_) | Work::Watch(_) | Work::Split { .. } => {
-            Progress::Waiting(String::new())
-        }
+        Work::DatabaseUpgrade(_)
+        | Work::Watch(_)
+        | Work::Split { .. }
+        | Work::ReplicasVote { .. } => Progress::Waiting(String::new()),
         Work::DatabaseGone { database } => database_gone(database, state, view),
         Work::StoreSwitched { store } => store_switched(store, state, view),
         Work::AtHome { app, dc } => crate::queries::regions::at_home(app, dc, state, view),

@@ -30,6 +30,7 @@ fn copy_that_has_taken_over(bytes: u64) -> CopyStatus {
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     }
 }
 

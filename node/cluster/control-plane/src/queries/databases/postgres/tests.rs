@@ -65,6 +65,7 @@ fn copy(machine: &Machine, kind: CopyKind) -> CopyStatus {
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     }
 }
 

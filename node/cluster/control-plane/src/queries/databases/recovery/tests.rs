@@ -62,6 +62,7 @@ fn copy(group: GroupId, kind: CopyKind, (index, sequence): (u64, u64)) -> CopySt
         abstains: false,
         is_unfit: false,
         blocker: None,
+        is_changing: false,
     }
 }
 
