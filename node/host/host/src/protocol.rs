@@ -34,6 +34,10 @@ pub mod service {
     /// Calls of actors by address.
     pub const ACTORS: u16 = 8;
     pub const DATABASE_TOP: u16 = 9;
+    /// Closes a database session.
+    pub const DATABASE_TERMINATE: u16 = 47;
+    /// Whether an instance serves its page without a server error.
+    pub const INSTANCE_PAGE: u16 = 48;
     /// What tails of former generations a node has.
     pub const TAILS: u16 = 10;
     pub const DATABASE_SCRUB: u16 = 11;

@@ -1,82 +1,141 @@
-//! Asks an instance whether it may take requests.
+//! The HTTP client with which a node checks its instances.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rung_bundle::Manifest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::health_h2c;
 
 /// How long one check may take on a machine that is not overloaded.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes of an answer that are read.
 pub(crate) const MAX_ANSWER: usize = 64 * 1024;
+/// What load balancers add to a request that arrived over TLS.
+pub(crate) const HTTPS_HEADERS: [(&str, &str); 2] =
+    [("X-Forwarded-Proto", "https"), ("Forwarded", "proto=https")];
 
-/// Why an HTTP/1 or TCP check failed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+/// Why a check failed.
+#[derive(Debug, thiserror::Error)]
 pub enum Unhealthy {
+    #[error("cannot connect to {0}: {1}")]
+    Connect(SocketAddr, std::io::Error),
     #[error("no response from {0} within {1} s")]
     Timeout(SocketAddr, u64),
-    #[error("GET {path} returned {status}")]
-    Status { path: String, status: u16 },
-    /// The connection failed, or the response is not HTTP.
-    #[error("{0}")]
-    Failed(String),
+    #[error("GET {path} returned {status}{advice}")]
+    Status { path: String, status: u16, advice: &'static str },
+    #[error("GET {0}: {1}")]
+    Broken(String, std::io::Error),
+    #[error("GET {0}: the connection closed without a response")]
+    Closed(String),
+    #[error("GET {0}: {1}")]
+    NotHttp(String, &'static str),
+    #[error(transparent)]
+    Http2(#[from] health_h2c::Unhealthy),
 }
 
-/// Whether the instance is well: with a path, `GET` answers 2xx or 3xx; without,
-/// it accepts a connection.
-///
-/// # Errors
-/// What was seen instead.
-pub async fn check(address: SocketAddr, host: &str, path: Option<&str>) -> Result<(), Unhealthy> {
-    let whole = async {
-        let stream = TcpStream::connect(address)
-            .await
-            .map_err(|error| Unhealthy::Failed(format!("cannot connect to {address}: {error}")))?;
-        match path {
-            Some(path) => match get(stream, host, path, "").await.map_err(Unhealthy::Failed)?.0 {
-                200..=399 => Ok(()),
-                status => Err(Unhealthy::Status { path: path.to_owned(), status }),
-            },
-            None => Ok(()),
-        }
-    };
-    let limit = rung_sched::stretch(TIMEOUT);
-    timeout(limit, whole).await.unwrap_or(Err(Unhealthy::Timeout(address, limit.as_secs())))
+pub(crate) struct Response {
+    pub status: u16,
+    /// The target of a redirect.
+    pub location: Option<String>,
+    /// The start of an HTTP/1 response, with its head.
+    pub text: String,
 }
 
-/// The status and the start of the response. Each line of `headers` ends with CRLF.
-pub(crate) async fn get(
-    mut stream: TcpStream,
-    host: &str,
-    path: &str,
-    headers: &str,
-) -> Result<(u16, Vec<u8>), String> {
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: rung-health\r\nAccept: */*\r\nConnection: close\r\n{headers}\r\n"
-    );
-    let failed = |error: std::io::Error| format!("GET {path}: {error}");
-    stream.write_all(request.as_bytes()).await.map_err(failed)?;
-    let mut answer = Vec::new();
-    let mut status = None;
-    // Read on after the status, up to a bound: an app whose answer is cut off
-    // would log an error every second.
-    while answer.len() < MAX_ANSWER {
-        let count = match stream.read_buf(&mut answer).await {
-            Ok(count) => count,
-            Err(_) if status.is_some() => break,
-            Err(error) => return Err(failed(error)),
-        };
-        if status.is_none() {
-            status = parse_status(&answer).map_err(|why| format!("GET {path}: {why}"))?;
-        }
-        if count == 0 {
-            break;
-        }
+/// Requests pages of one instance with the protocol, host and scheme of its visitors.
+#[derive(Clone, Copy)]
+pub(crate) struct Client<'a> {
+    pub address: SocketAddr,
+    pub manifest: &'a Manifest,
+    pub is_https: bool,
+    pub timeout: Duration,
+    /// A body that takes longer is cut off, which is no error.
+    pub body_timeout: Duration,
+}
+
+impl<'a> Client<'a> {
+    pub fn new(address: SocketAddr, manifest: &'a Manifest) -> Self {
+        let (is_https, timeout) = (manifest.web.https_only, rung_sched::stretch(TIMEOUT));
+        Self { address, manifest, is_https, timeout, body_timeout: timeout * 2 }
     }
-    let response = status.map(|status| (status, answer));
-    response.ok_or_else(|| format!("GET {path}: the connection closed without a response"))
+
+    pub fn host(&self) -> String {
+        let is_named = !self.manifest.is_private() && !self.manifest.domain.is_empty();
+        if is_named { self.manifest.domain.clone() } else { self.address.to_string() }
+    }
+
+    async fn limited<T>(
+        &self,
+        work: impl Future<Output = Result<T, Unhealthy>>,
+    ) -> Result<T, Unhealthy> {
+        let expired = Unhealthy::Timeout(self.address, self.timeout.as_secs());
+        timeout(self.timeout, work).await.unwrap_or(Err(expired))
+    }
+
+    pub async fn connect(&self) -> Result<TcpStream, Unhealthy> {
+        let failed = |error| Unhealthy::Connect(self.address, error);
+        self.limited(async { TcpStream::connect(self.address).await.map_err(failed) }).await
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Response, Unhealthy> {
+        self.limited(Box::pin(async {
+            let stream = self.connect().await?;
+            match self.manifest.web.is_h2c() {
+                true => Ok(health_h2c::get(stream, self, path).await?),
+                false => self.get_http1(stream, path).await,
+            }
+        }))
+        .await
+    }
+
+    pub async fn check_grpc(&self, service: &str) -> Result<(), Unhealthy> {
+        self.limited(Box::pin(async {
+            Ok(health_h2c::check_grpc(self.connect().await?, &self.host(), service).await?)
+        }))
+        .await
+    }
+
+    async fn get_http1(&self, mut stream: TcpStream, path: &str) -> Result<Response, Unhealthy> {
+        let mut request = format!(
+            "GET {path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: rung-health\r\nAccept: */*\r\n",
+            self.host()
+        );
+        for (name, value) in HTTPS_HEADERS.into_iter().filter(|_| self.is_https) {
+            request.extend([name, ": ", value, "\r\n"]);
+        }
+        request += "Connection: close\r\n\r\n";
+        let failed = |error| Unhealthy::Broken(path.to_owned(), error);
+        stream.write_all(request.as_bytes()).await.map_err(failed)?;
+        let mut bytes = Vec::new();
+        let status = loop {
+            if bytes.len() >= MAX_ANSWER || stream.read_buf(&mut bytes).await.map_err(failed)? == 0
+            {
+                return Err(Unhealthy::Closed(path.to_owned()));
+            }
+            let parsed = parse_status(&bytes);
+            if let Some(status) = parsed.map_err(|why| Unhealthy::NotHttp(path.to_owned(), why))? {
+                break status;
+            }
+        };
+        // An app whose response is cut off would log an error every second.
+        let deadline = Instant::now() + self.body_timeout;
+        while bytes.len() < MAX_ANSWER
+            && matches!(timeout_at(deadline, stream.read_buf(&mut bytes)).await, Ok(Ok(1..)))
+        {
+        }
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let location = header(&text, "location").filter(|_| (300..400).contains(&status));
+        Ok(Response { status, location: location.map(str::to_owned), text })
+    }
+}
+
+pub(crate) fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields =
+        response.lines().take_while(|it| !it.is_empty()).filter_map(|it| it.split_once(':'));
+    fields.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
 }
 
 /// Reads the final status from the start of an HTTP/1 answer; `None` if more

@@ -1,42 +1,24 @@
 //! Health checks of instances that speak cleartext HTTP/2: a GET, or the gRPC health protocol.
 
-use std::net::SocketAddr;
-
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 
-use crate::health::TIMEOUT;
+use crate::health::{Client, HTTPS_HEADERS, Response};
 
 const GRPC_PATH: &str = "/grpc.health.v1.Health/Check";
 /// An uncompressed `HealthCheckResponse` with the status SERVING.
 const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 0x08, 1];
 const MAX_BODY_BYTES: usize = 64 * 1024;
 
-/// What to request.
-#[derive(Clone, Copy, Debug)]
-pub enum Probe<'a> {
-    /// A path that must return 2xx or 3xx.
-    Get(&'a str),
-    /// A service that must be SERVING. Its name has at most 127 bytes, and is empty for the
-    /// whole server.
-    Grpc(&'a str),
-}
-
 /// Why an instance is not healthy.
 #[derive(Debug, thiserror::Error)]
 pub enum Unhealthy {
-    #[error("cannot connect to {0}: {1}")]
-    Connect(SocketAddr, std::io::Error),
-    #[error("no response from {0} within {1} s")]
-    Timeout(SocketAddr, u64),
     #[error("the health check is not a valid request: {0}")]
     Request(#[from] http::Error),
     #[error("the health check failed ({0}); with protocol = \"h2c\" the app must speak HTTP/2")]
     Http2(#[from] h2::Error),
-    #[error("the health check returned {0}; for a gRPC server, set health = \"grpc\"")]
-    Status(u16),
     #[error("the server has no grpc.health.v1.Health service; add it, or remove `health`")]
     NoHealthService,
     #[error("the gRPC health check failed with grpc-status {0}")]
@@ -45,48 +27,58 @@ pub enum Unhealthy {
     NotServing,
 }
 
-/// Runs one check.
-///
-/// # Errors
-/// What was seen instead of a healthy response.
-pub async fn check(address: SocketAddr, host: &str, probe: Probe<'_>) -> Result<(), Unhealthy> {
-    let whole = async {
-        let stream = TcpStream::connect(address).await;
-        let stream = stream.map_err(|error| Unhealthy::Connect(address, error))?;
-        // Otherwise a delayed ACK only slows the check down.
-        let _ = stream.set_nodelay(true);
-        let (requests, connection) = h2::client::handshake(stream).await?;
-        let mut request = std::pin::pin!(request(requests, host, probe));
-        tokio::select! {
-            result = &mut request => result,
-            // The stream has the response or the error.
-            _ = connection => request.await,
-        }
-    };
-    let limit = rung_sched::stretch(TIMEOUT);
-    let result = tokio::time::timeout(limit, Box::pin(whole)).await;
-    result.map_err(|_| Unhealthy::Timeout(address, limit.as_secs()))?
+/// Runs one request on a new connection.
+async fn exchange<T, F: Future<Output = Result<T, Unhealthy>>>(
+    stream: TcpStream,
+    request: impl FnOnce(SendRequest<Bytes>) -> F,
+) -> Result<T, Unhealthy> {
+    // Otherwise a delayed ACK only slows the check down.
+    let _ = stream.set_nodelay(true);
+    let (requests, connection) = h2::client::handshake(stream).await?;
+    let mut request = std::pin::pin!(request(requests));
+    tokio::select! {
+        result = &mut request => result,
+        // The stream has the response or the error.
+        _ = connection => request.await,
+    }
 }
 
-async fn request(
+pub(crate) async fn get(
+    stream: TcpStream,
+    client: &Client<'_>,
+    path: &str,
+) -> Result<Response, Unhealthy> {
+    let mut head = Request::builder().header("user-agent", "rung-health");
+    for (name, value) in HTTPS_HEADERS.into_iter().filter(|_| client.is_https) {
+        head = head.header(name, value);
+    }
+    let head = head.uri(format!("http://{}{path}", client.host())).body(())?;
+    exchange(stream, |mut requests| async move {
+        let (head, mut body) = requests.send_request(head, true)?.0.await?.into_parts();
+        // The status decides. The body is read so that the app logs no canceled request.
+        let _ = tokio::time::timeout(client.body_timeout, read_body(&mut body)).await;
+        let location = head.headers.get("location").filter(|_| head.status.is_redirection());
+        let location = location.and_then(|it| it.to_str().ok()).map(str::to_owned);
+        Ok(Response { status: head.status.as_u16(), location, text: String::new() })
+    })
+    .await
+}
+
+/// The service must be SERVING. Its name has at most 127 bytes, and is empty for the whole server.
+pub(crate) async fn check_grpc(
+    stream: TcpStream,
+    host: &str,
+    service: &str,
+) -> Result<(), Unhealthy> {
+    exchange(stream, |requests| call_health(requests, host, service)).await
+}
+
+async fn call_health(
     mut requests: SendRequest<Bytes>,
     host: &str,
-    probe: Probe<'_>,
+    service: &str,
 ) -> Result<(), Unhealthy> {
     let head = Request::builder().header("user-agent", "rung-health");
-    let service = match probe {
-        Probe::Grpc(service) => service,
-        Probe::Get(path) => {
-            let head = head.uri(format!("http://{host}{path}")).body(())?;
-            let mut response = requests.send_request(head, true)?.0.await?;
-            // The status decides. The body is read so that the app logs no canceled request.
-            let _ = read_body(response.body_mut()).await;
-            return match response.status().as_u16() {
-                200..=399 => Ok(()),
-                status => Err(Unhealthy::Status(status)),
-            };
-        }
-    };
     let head = head.method("POST").uri(format!("http://{host}{GRPC_PATH}"));
     let head = head.header("content-type", "application/grpc").header("te", "trailers");
     let (response, mut stream) = requests.send_request(head.body(())?, false)?;
@@ -127,6 +119,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::health_check::{HealthCheck, Rules};
 
     /// Serves one connection as a gRPC server with the services `up` and `down`.
     async fn serve(listener: &TcpListener) {
@@ -156,16 +149,20 @@ mod tests {
     #[tokio::test]
     async fn only_a_serving_service_or_a_good_status_is_healthy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        for (probe, expected) in [
-            (Probe::Grpc("up"), "Ok(())"),
-            (Probe::Grpc("down"), "Err(NotServing)"),
-            (Probe::Grpc("other"), "Err(GrpcStatus(\"5\"))"),
-            (Probe::Get("/up"), "Ok(())"),
-            (Probe::Get("/"), "Err(Status(415))"),
+        for (keys, expected) in [
+            ("health = 'grpc:up'", "Ok(())"),
+            ("health = 'grpc:down'", "NotServing"),
+            ("health = 'grpc:other'", "GrpcStatus(\"5\")"),
+            ("health = '/up'", "Ok(())"),
+            ("health = '/'", "status: 415"),
+            ("", "Ok(())"),
         ] {
-            let checked = check(listener.local_addr().unwrap(), "a.test", probe);
+            let head = "name = 'a'\ndomain = 'a.test'\n[web]\ncommand = 'a'\nprotocol = 'h2c'";
+            let manifest = rung_bundle::parse_manifest(&format!("{head}\n{keys}")).unwrap();
+            let mut check = HealthCheck::new(Rules::Strict);
+            let checked = check.run(listener.local_addr().unwrap(), &manifest);
             let (result, ()) = tokio::join!(checked, serve(&listener));
-            assert_eq!(format!("{result:?}"), expected, "{probe:?}");
+            assert!(format!("{result:?}").contains(expected), "{keys}: {result:?}");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Requests the home page of a new instance. An open port proves little, since many servers bind
-//! it before they load the app, and scripts often print an error with status 200.
+//! Judges the content of a new instance's home page. Scripts often print an error with status 200.
 
 pub(crate) mod style_sources;
 
@@ -7,10 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use rung_bundle::Manifest;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use crate::health::{self, MAX_ANSWER, TIMEOUT};
+use crate::health::{Client, MAX_ANSWER, Response, header};
 use crate::instance::off_thread;
 
 const MAX_REQUESTS: usize = 5;
@@ -68,8 +65,7 @@ struct Page {
     path: String,
     status: u16,
     response: String,
-    /// The additional request headers that led to it.
-    headers: &'static str,
+    is_https: bool,
 }
 
 impl Visitor<'_> {
@@ -85,11 +81,21 @@ impl Visitor<'_> {
         let host = &self.manifest.domain;
         let assets = crate::page_assets(&page.response, host, &page.path);
         for path in assets.iter().take(MAX_REQUESTS) {
-            if !matches!(get(self.address, host, path, page.headers).await, Ok((404, _))) {
+            if !self.get(path, page.is_https).await.is_ok_and(|it| it.status == 404) {
                 return Ok(());
             }
         }
         assets.first().map_or(Ok(()), |path| Err(HomePageError::NoAssets(path.clone())))
+    }
+
+    /// Requests the page without its assets and links. Client errors pass.
+    pub async fn check_status(&self) -> Result<(), HomePageError> {
+        self.open(self.manifest.checked_page().unwrap_or("/")).await.map(drop)
+    }
+
+    async fn get(&self, path: &str, is_https: bool) -> Result<Response, HomePageError> {
+        let client = Client { is_https, ..Client::new(self.address, self.manifest) };
+        client.get(path).await.map_err(|_| HomePageError::NoResponse(path.to_owned()))
     }
 
     async fn check_named(&self, path: &str, follows_links: bool) -> Result<(), HomePageError> {
@@ -118,23 +124,19 @@ impl Visitor<'_> {
 
     /// Follows redirects within the app. A loop is no error, because this client stores no cookies.
     async fn open(&self, path: &str) -> Result<Option<Page>, HomePageError> {
-        let host = self.manifest.domain.as_str();
-        let (mut path, mut headers) = (path.to_owned(), "");
+        let client = Client::new(self.address, self.manifest);
+        let (host, mut path, mut is_https) = (client.host(), path.to_owned(), client.is_https);
         for _ in 0..MAX_REQUESTS {
-            let (status, bytes) = get(self.address, host, &path, headers).await?;
-            let response = String::from_utf8_lossy(&bytes).into_owned();
+            let Response { status, location, text: response } = self.get(&path, is_https).await?;
             if status >= 500 {
                 return Err(HomePageError::Status(path, status));
             } else if let Some(text) = error_message(&response) {
                 return Err(HomePageError::Message(path, text));
             }
-            let location = header(&response, "location").filter(|_| (300..400).contains(&status));
-            let Some(next) = location.and_then(|it| local_path(host, &path, it)) else {
-                return Ok(Some(Page { path, status, response, headers }));
+            let Some(next) = location.as_ref().and_then(|it| local_path(&host, &path, it)) else {
+                return Ok(Some(Page { path, status, response, is_https }));
             };
-            if location.is_some_and(|it| it.starts_with("https:")) {
-                headers = "X-Forwarded-Proto: https\r\n";
-            }
+            is_https |= location.is_some_and(|it| it.starts_with("https:"));
             path = next;
         }
         Ok(None)
@@ -162,13 +164,12 @@ impl Visitor<'_> {
     }
 
     async fn check_any(&self, assets: &[String], page: &Page) -> Result<(), HomePageError> {
-        let host = &self.manifest.domain;
         for path in assets.iter().take(MAX_REQUESTS) {
             if self.is_static(path).await {
                 return Ok(());
             }
-            let (status, bytes) = get(self.address, host, path, page.headers).await?;
-            if is_asset(status, &String::from_utf8_lossy(&bytes)) {
+            let response = self.get(path, page.is_https).await?;
+            if is_asset(response.status, &response.text) {
                 return Ok(());
             }
         }
@@ -225,25 +226,6 @@ fn is_navigation(url: &str) -> bool {
     let url = url.to_ascii_lowercase();
     !url.contains(|c: char| c == '?' || c.is_ascii_digit())
         && !ACTIONS.iter().any(|it| url.contains(it))
-}
-
-async fn get(
-    address: SocketAddr,
-    host: &str,
-    path: &str,
-    headers: &str,
-) -> Result<(u16, Vec<u8>), HomePageError> {
-    let request = async {
-        health::get(TcpStream::connect(address).await.ok()?, host, path, headers).await.ok()
-    };
-    let response = timeout(rung_sched::stretch(TIMEOUT), request).await;
-    response.ok().flatten().ok_or_else(|| HomePageError::NoResponse(path.to_owned()))
-}
-
-fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {
-    let mut fields =
-        response.lines().take_while(|it| !it.is_empty()).filter_map(|it| it.split_once(':'));
-    fields.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
 }
 
 /// The path of a URL in the page at `base`, unless it names another host.

@@ -25,6 +25,7 @@ use tracing::{error, info, warn};
 
 use crate::cause::LastWords;
 use crate::gate::{Door, Gate};
+use crate::health_check::HealthCheck;
 use crate::launch::Running;
 use crate::lifecycle::{Action, Event, Lifecycle, Policy};
 use crate::logs::{self, AppLog, LogLine, Source};
@@ -61,7 +62,7 @@ enum Outcome {
         events: LimitEvents,
     },
     Sampled(Option<Sample>, LimitEvents),
-    Checked(Result<(), CheckError>),
+    Checked(Result<(), CheckError>, HealthCheck),
 }
 
 struct Instance {
@@ -81,6 +82,7 @@ struct Instance {
     running: Option<Running>,
     captures: Vec<oneshot::Receiver<()>>,
     checks: u32,
+    health: HealthCheck,
     listeners: Arc<listeners::Listeners>,
     /// While this is set every check inspects the listeners, so that the instance is restarted
     /// like an unhealthy one.
@@ -128,6 +130,7 @@ pub(crate) fn actor(
             running: None,
             captures: Vec::new(),
             checks: 0,
+            health: HealthCheck::new(spec.health_rules()),
             listeners: Arc::default(),
             has_forbidden_listener: false,
             launch: None,
@@ -254,6 +257,7 @@ impl Instance {
                 return None;
             }
             Outcome::Launched(running) => {
+                self.health.reset();
                 self.watch_process(*running, cx);
                 Event::Launched(Ok(()))
             }
@@ -267,7 +271,8 @@ impl Instance {
                 self.await_remaining_processes(cx);
                 if is_clean { Event::ExitedCleanly(how) } else { Event::Exited(how) }
             }
-            Outcome::Checked(result) => {
+            Outcome::Checked(result, health) => {
+                self.health = health;
                 self.has_forbidden_listener = matches!(result, Err(CheckError::Listener(_)));
                 if let Err(CheckError::DiskUsage(problem)) = &result {
                     self.note(format!("stopping the instance: {problem}"));

@@ -96,6 +96,7 @@ pub(crate) struct Shared {
     pub sessions: SessionFile,
     pub isolator: Isolator,
     pub peers: OnceLock<crate::container::FindPeers>,
+    pub predecessors: OnceLock<crate::predecessors::FindPredecessors>,
     pub directories: Directories,
     pub volumes: crate::volume::Barriers,
     /// How apps see their folders.
@@ -241,6 +242,7 @@ impl WebRole {
             sessions,
             isolator: isolator.map_err(web_error("cannot start processes for", &dir))?,
             peers: OnceLock::new(),
+            predecessors: OnceLock::new(),
             means,
             counters: Counters::default(),
             captures: TaskSet::new(),

@@ -7,6 +7,7 @@ mod cron;
 mod images;
 mod metrics;
 mod platform;
+mod predecessors;
 mod projects;
 mod reconciler;
 mod releases;
@@ -293,6 +294,7 @@ impl WebRole {
         })?;
         unsaved::serve(host)?;
         projects::serve(&role)?;
+        predecessors::serve(&role)?;
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);

@@ -18,6 +18,8 @@ use crate::service_filters::ServiceFilters;
 
 /// How soon missing variables are requested again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Releases from this format on have passed the present health check in their deploy.
+const HEALTH_FORMAT: u32 = 20;
 
 enum ReconcilerMessage {
     /// The control state has changed, or a retry is due.
@@ -116,6 +118,7 @@ impl Reconciler {
                 // A broken home page stops a deploy, but never a restart or a rollback.
                 checks_home_page: app.current < Some(record.release)
                     && release.manifest.release.as_ref().is_some_and(|it| it.check == Some(true)),
+                has_legacy_check: release.format < Some(HEALTH_FORMAT),
                 is_first_release: app.current.is_none(),
                 is_replacement: app.current.is_some_and(|current| current < record.release)
                     && is_exclusive(app, record.process.as_deref(), std::iter::empty()),
@@ -172,6 +175,7 @@ impl Reconciler {
                 },
                 manifest: release.manifest.clone(),
                 checks_home_page: false,
+                has_legacy_check: false,
                 is_first_release: false,
                 is_replacement: false,
                 requires_sandbox: state.requires_sandbox(&run.app),

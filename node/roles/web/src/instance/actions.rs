@@ -96,16 +96,24 @@ impl Instance {
             gate: Arc::clone(&self.gate),
             home_page: (self.spec.checks_home_page && self.lifecycle.fails_fast())
                 .then(|| self.layer_dirs.clone()),
+            predecessors: self
+                .shared
+                .predecessors
+                .get()
+                .filter(|_| !is_serving)
+                .and_then(|find| find(self.spec.id)),
             listeners: Arc::clone(&self.listeners),
             inspect: !is_serving || self.has_forbidden_listener || is_due,
             private_dir: self.shared.private_dir(self.spec.id),
             copied_layers: (self.shared.means != Means::Overlay).then(|| self.layer_dirs.clone()),
         };
+        let mut health = self.health;
         let barrier = self.spec.volume.map(|_| self.shared.volumes.of(&self.spec.app));
         Some(Operation::start(cx, async move {
             // A process that a backup has frozen would fail the check.
             let _thawed = OptionFuture::from(barrier.map(RwLock::read_owned)).await;
-            Outcome::Checked(check.run().await)
+            let result = check.run(&mut health).await;
+            Outcome::Checked(result, health)
         }))
     }
 

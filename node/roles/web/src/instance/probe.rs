@@ -14,11 +14,12 @@ use super::resources::LimitEvents;
 use super::{InstanceSpec, off_thread};
 use crate::family::Family;
 use crate::gate::Gate;
-use crate::health_h2c::{self, Probe};
+use crate::health::Unhealthy;
+use crate::health_check::{HealthCheck, HealthError};
 use crate::home_page::{HomePageError, Visitor};
 use crate::lifecycle::Event;
 use crate::procfs::ListenerError;
-use crate::{disk, health, procfs};
+use crate::{PredecessorCheck, disk, procfs};
 
 /// How long load balancers wait for a response head by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,9 +28,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CheckError {
     #[error(transparent)]
-    Unhealthy(health::Unhealthy),
-    #[error(transparent)]
-    Http2(#[from] health_h2c::Unhealthy),
+    Health(HealthError),
+    #[error(
+        "{0} with the new variables, but not with the previous ones; if that is intended, \
+         deploy with auto_rollback = false under [web]"
+    )]
+    Variables(HomePageError),
     #[error("{0}")]
     Listener(ListenerError),
     #[error("{0}; fix the app, or {1}")]
@@ -48,11 +52,7 @@ pub(super) enum CheckError {
 
 impl CheckError {
     fn is_timeout(&self) -> bool {
-        matches!(
-            self,
-            Self::Unhealthy(health::Unhealthy::Timeout(..))
-                | Self::Http2(health_h2c::Unhealthy::Timeout(..))
-        )
+        matches!(self, Self::Health(HealthError::Unhealthy(Unhealthy::Timeout(..))))
     }
 
     /// The event for the lifecycle. `hook_error` is why the node does not redirect listeners.
@@ -74,8 +74,11 @@ impl CheckError {
             Self::HomePage(error, _) if !matches!(error, HomePageError::NoResponse(_)) => {
                 Event::WrongAddress(self.to_string())
             }
-            Self::Unhealthy(health::Unhealthy::Status { status: 500, .. })
-            | Self::Http2(health_h2c::Unhealthy::Status(500)) => {
+            // The other statuses may come from an app that is still starting.
+            Self::Variables(HomePageError::Status(_, 500) | HomePageError::Message(..)) => {
+                Event::WrongAddress(self.to_string())
+            }
+            Self::Health(HealthError::Unhealthy(Unhealthy::Status { status: 500, .. })) => {
                 Event::InternalError(self.to_string())
             }
             _ => Event::Checked(Err(self.to_string())),
@@ -93,6 +96,8 @@ pub(super) struct Check {
     pub gate: Arc<Gate>,
     /// The release's layers, if the home page is requested too.
     pub home_page: Option<Vec<PathBuf>>,
+    /// Set while it starts with new variables.
+    pub predecessors: Option<PredecessorCheck>,
     /// Whether to inspect its listeners and its disk usage too.
     pub inspect: bool,
     pub listeners: Arc<Listeners>,
@@ -102,7 +107,7 @@ pub(super) struct Check {
 }
 
 impl Check {
-    pub async fn run(self) -> Result<(), CheckError> {
+    pub async fn run(self, health: &mut HealthCheck) -> Result<(), CheckError> {
         let Self { spec, family, listeners, private_dir, copied_layers, .. } = self;
         if self.inspect {
             let private_dir = private_dir.clone();
@@ -128,7 +133,7 @@ impl Check {
         let (before, timeout) =
             (self.gate.activity(), web.idle_timeout().unwrap_or(REQUEST_TIMEOUT));
         let is_busy = || self.gate.is_busy(before, timeout, Instant::now());
-        let health = match check_health(address, &spec.manifest).await {
+        let health = match health.run(address, &spec.manifest).await.map_err(CheckError::Health) {
             // The check waited behind requests, so the instance is busy, not hung.
             Err(error) if error.is_timeout() && is_busy() => Ok(()),
             health => health,
@@ -137,6 +142,9 @@ impl Check {
             && let Some(layers) = &self.home_page
         {
             check_home_page(address, &spec, layers).await?;
+        }
+        if let Some(predecessors) = self.predecessors.filter(|_| health.is_ok()) {
+            compare(address, &spec.manifest, predecessors).await?;
         }
         match health {
             _ if is_container => health,
@@ -172,19 +180,20 @@ fn check_container(
     }
 }
 
-/// Checks the instance in the protocol that it speaks.
-async fn check_health(address: SocketAddr, manifest: &Manifest) -> Result<(), CheckError> {
-    let host = &if manifest.is_private() { address.to_string() } else { manifest.domain.clone() };
-    let web = &manifest.web;
-    let service = web.proxy.as_ref().and_then(|proxy| proxy.grpc_health.as_deref());
-    let probe = match (service, web.health.as_deref()) {
-        (Some(service), _) => Probe::Grpc(service),
-        (None, Some(path)) if web.is_h2c() => Probe::Get(path),
-        (None, path) => {
-            return health::check(address, host, path).await.map_err(CheckError::Unhealthy);
-        }
+/// A server error that the replaced instances share is not caused by the new variables.
+async fn compare(
+    address: SocketAddr,
+    manifest: &Manifest,
+    predecessors: PredecessorCheck,
+) -> Result<(), CheckError> {
+    let visitor = Visitor { address, manifest, layers: &[] };
+    // A page that hangs must not use up the time for the start.
+    let limit = manifest.web.start_timeout() / 8;
+    let Ok(Err(error)) = tokio::time::timeout(limit, Box::pin(visitor.check_status())).await else {
+        return Ok(());
     };
-    Ok(Box::pin(health_h2c::check(address, host, probe)).await?)
+    let is_new = !matches!(error, HomePageError::NoResponse(_)) && predecessors.await;
+    if is_new { Err(CheckError::Variables(error)) } else { Ok(()) }
 }
 
 async fn check_home_page(

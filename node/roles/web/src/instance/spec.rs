@@ -9,6 +9,7 @@ use rung_proto::run::RunKind;
 use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, InstanceId};
 
+use crate::health_check::Rules;
 use crate::logs::now_ms;
 
 /// An instance or a run that this node must execute.
@@ -25,6 +26,8 @@ pub struct InstanceSpec {
     pub manifest: Manifest,
     /// Whether `GET /` must return no server error before the instance first serves.
     pub checks_home_page: bool,
+    /// The release was deployed when an open port or a redirect to HTTPS passed the health check.
+    pub has_legacy_check: bool,
     /// The app has never served, so following its links endangers no data of its users.
     pub is_first_release: bool,
     /// A deploy has stopped the previous release for it, so the app is down until it serves.
@@ -94,6 +97,14 @@ impl InstanceSpec {
             (false, _) => Goal::Run,
             (true, true) => Goal::Retire,
             (true, false) => Goal::Drain,
+        }
+    }
+
+    pub(crate) fn health_rules(&self) -> Rules {
+        match &self.service {
+            _ if self.has_legacy_check => Rules::Legacy,
+            Some(_) => Rules::MayBeSilent,
+            None => Rules::Strict,
         }
     }
 

@@ -131,6 +131,7 @@ impl Bench {
             service: None,
             manifest: parse_manifest(manifest).unwrap(),
             checks_home_page: false,
+            has_legacy_check: false,
             is_replacement: false,
             is_first_release: false,
             requires_sandbox: false,

@@ -23,6 +23,7 @@ fn deploy(bench: &Bench, id: u64, folder: &Path) -> InstanceSpec {
         volume: None,
         manifest: packed.manifest,
         checks_home_page: false,
+        has_legacy_check: false,
         is_replacement: false,
         is_first_release: false,
         requires_sandbox: false,
