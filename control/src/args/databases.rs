@@ -120,7 +120,7 @@ pub enum DbCommand {
     /// List, show and replay unreplicated writes (tails) that a recovery left behind
     #[command(subcommand)]
     Tail(TailCommand),
-    /// Show the most time-consuming statements and each node's load
+    /// Show blockers, long transactions, slow statements and each node's load
     #[command(
         after_help = "Constants are shown as ?. Statistics are counted since each node started. For\n\
         PostgreSQL databases, they come from pg_stat_statements on each server.\n\n\
@@ -129,6 +129,22 @@ pub enum DbCommand {
         ctl db top -o json"
     )]
     Top,
+    /// Close a session that `ctl db top` lists, and roll back its transaction
+    #[command(after_help = "Examples:\n  \
+        ctl db terminate photos 4711\n  \
+        ctl db terminate photos 4711 --dry-run")]
+    Terminate {
+        /// Database name
+        database: String,
+        /// The session's process ID
+        session: i32,
+        /// The session's node, if several list that ID
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// Show the session without closing it
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Create an empty database; apps with [db] in rung.toml get one automatically
     #[command(
         after_help = "The postgres engine requires PostgreSQL 15 or newer on a node. If it is missing,\n\

@@ -3,13 +3,14 @@
 mod remote;
 mod settings;
 mod shell;
+mod terminate;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
 
 use rung_proto::api::{
     ArchiveMoment, ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseTop,
-    DatabaseUrl, Engine, RestoreReport, Status,
+    DatabaseUrl, Engine, RestoreReport, Status, TerminateRequest,
 };
 use rung_proto::{Code, Failure};
 
@@ -93,6 +94,10 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                 screen.note(&format!("recovered to position {position}, committed at {at}"));
             }
         }
+        DbCommand::Terminate { database, session: pid, on: node, dry_run } => {
+            terminate::run(screen, client, &database, &TerminateRequest { pid, node, dry_run })
+                .await?;
+        }
         DbCommand::Top => {
             let top: DatabaseTop = client.get("/api/v1/databases").await?;
             screen.show(
@@ -102,10 +107,13 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                     embedded.chain(top.postgres.iter().map(|one| one.text.clone())).collect()
                 },
                 |top| {
-                    let tables = databases::top(top).into_iter().map(|table| screen.table(&table));
-                    tables.filter(|table| !table.is_empty()).collect::<Vec<_>>().join("\n")
+                    let tables = databases::top(top).into_iter().filter(|table| !table.is_empty());
+                    tables.map(|table| screen.table(&table)).collect::<Vec<_>>().join("\n")
                 },
             );
+            if !top.sessions.is_empty() {
+                screen.note("`ctl db terminate DATABASE SESSION` closes a session");
+            }
         }
         DbCommand::Recover(wanted) => return db_recover::recover(screen, client, wanted).await,
         DbCommand::Tail(command) => return db_recover::tail(screen, client, command).await,

@@ -1,7 +1,7 @@
 //! Databases and their copies.
 
 use rung_proto::api::{
-    ArchiveContent, DatabaseReplica, DatabaseSetting, DatabaseShard, DatabaseTop,
+    ArchiveContent, DatabaseReplica, DatabaseSetting, DatabaseShard, DatabaseTop, SqlSession,
 };
 
 use super::table::{Cell, Table, Tone};
@@ -182,7 +182,47 @@ pub fn top(top: &DatabaseTop) -> Vec<Table> {
         ]);
     }
     let reads = (!top.replica_reads.is_empty()).then(|| replica_reads(top));
-    [nodes].into_iter().chain(reads).chain([statements, postgres_statements(top), slow]).collect()
+    let rest = [statements, postgres_statements(top), slow, past_blockers(top)];
+    [sessions(&top.sessions), nodes].into_iter().chain(reads).chain(rest).collect()
+}
+
+pub fn sessions(sessions: &[SqlSession]) -> Table {
+    let mut table = Table::new(&[
+        "DATABASE",
+        "SESSION",
+        "NODE",
+        "CLIENT",
+        "STATE",
+        "AGE",
+        "BLOCKS",
+        "STATEMENT",
+    ]);
+    for it in sessions {
+        table.row(vec![
+            it.database.as_str().into(),
+            it.pid.to_string().into(),
+            it.node.as_str().into(),
+            it.application.as_str().into(),
+            if it.active { "active" } else { "idle" }.into(),
+            time::took(it.age_ms).into(),
+            Cell::toned(
+                it.blocked.to_string(),
+                if it.blocked > 0 { Tone::Bad } else { Tone::Plain },
+            ),
+            it.text.as_str().into(),
+        ]);
+    }
+    table
+}
+
+fn past_blockers(top: &DatabaseTop) -> Table {
+    let mut table = Table::new(&["DATABASE", "HELD LOCK", "BLOCKED WRITERS", "STATEMENT"]);
+    for it in &top.past_blockers {
+        let row =
+            [it.database.clone(), time::took(it.age_ms), it.blocked.to_string(), it.text.clone()];
+        table.row(row.map(Cell::from).into());
+    }
+    table
 }
 
 /// The sums over all nodes.

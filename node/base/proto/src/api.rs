@@ -34,6 +34,7 @@
 //! | `POST /api/v1/databases/D/shards/locate` with a [`KeyRequest`] | a [`KeyPlace`] |
 //! | `POST /api/v1/databases/D/shards/rehearse` with a [`ShardChange`] | a [`ShardRehearsal`] |
 //! | `GET /api/v1/databases` | a [`DatabaseTop`] |
+//! | `POST /api/v1/databases/NAME/terminate` | takes a [`TerminateRequest`]; the [`SqlSession`] |
 //! | `GET /api/v1/routes?app=&since=&sort=` | a [`TrafficTop`] |
 //! | `GET /api/v1/roles/cdn/ORDER/MOST` | a [`CdnStored`] |
 //! | `GET /api/v1/roles/lb/certificates` | [`Certificates`] |
@@ -112,6 +113,7 @@ mod releases;
 mod routes;
 mod scaling;
 mod secondaries;
+mod sessions;
 mod shards;
 mod stores;
 mod tails;
@@ -175,6 +177,7 @@ pub use releases::{AppRelease, AppRun, ReleaseOutcome, ReleaseSource, ReleaseSum
 pub use routes::{ClientTop, RouteOrder, RouteTop, TrafficTop};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
+pub use sessions::{SqlSession, TerminateRequest};
 pub use shards::{
     AdvisedStatement, HotShardKey, HotShardKeys, KeyPlace, KeyRequest, RefusedStatement,
     ShardAdvice, ShardChange, ShardInfo, ShardProposal, ShardRehearsal, Shards, StatementFate,

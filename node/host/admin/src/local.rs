@@ -155,6 +155,7 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         | ["databases", _, "url" | "tails" | "shards" | "metrics" | "settings"] => "GET",
         ["databases", _, "backup" | "restore" | "restore-archive" | "move" | "scrub"]
         | ["databases", _, "tails", "replay"]
+        | ["databases", _, "terminate"]
         | ["databases", _, "shards", "tables" | "locate" | "rehearse"]
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",

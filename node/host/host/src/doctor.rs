@@ -5,6 +5,7 @@ pub(crate) mod ports;
 
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use rung_control_plane::links::CutLinks;
 use rung_control_plane::losses::FailureDomain;
 use rung_control_plane::operators::isolation_finding;
@@ -30,7 +31,9 @@ pub fn finding(severity: Severity, check: &str, message: String, next: &str) -> 
 pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let node = &running.host;
     let state = node.control.state();
-    let mut findings = clocks::findings(node, &state, view).await;
+    let live = join_all(running.roles.iter().map(|role| role.live_findings()));
+    let (mut findings, live) = join(clocks::findings(node, &state, view), live).await;
+    findings.extend(live.into_iter().flatten());
     let mut warnings = running.status_without_ports(view).warnings;
     for outage in CutLinks::of(view).outages(&state) {
         warnings.retain(|warning| *warning != outage.summary);
@@ -122,7 +125,7 @@ fn causal_order(check: &str) -> u8 {
         "ports" | "addresses" | "limits" => 2,
         "roles" => 3,
         "databases" | "shards" | "queues" | "redis" | "files" | "cache" => 4,
-        "processes" => 5,
+        "processes" | "sessions" | "statements" => 5,
         "errors" | "backlog" | "cron" => 6,
         "tolerance" | "redundancy" => 8,
         _ => 7,

@@ -94,6 +94,11 @@ pub trait NodeRole: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Findings that require requests to other nodes, each with a deadline.
+    fn live_findings(&self) -> BoxFuture<'_, Vec<Finding>> {
+        std::future::ready(Vec::new()).boxed()
+    }
+
     /// The addresses that it needs once it is used, so that `ctl doctor` can warn in advance.
     fn addresses(&self) -> Vec<SocketAddr> {
         Vec::new()

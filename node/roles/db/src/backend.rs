@@ -193,6 +193,18 @@ impl Default for Cancellation {
 }
 
 impl Cancellation {
+    /// Set in the count once the connection must close.
+    const TERMINATED: u64 = 1 << 63;
+
+    /// Cancels the running statement, and closes the connection after it.
+    pub fn terminate(&self) {
+        self.0.send_modify(|count| *count |= Self::TERMINATED);
+    }
+
+    pub fn is_termination(count: u64) -> bool {
+        count >= Self::TERMINATED
+    }
+
     pub fn cancel(&self) {
         self.0.send_modify(|count| *count += 1);
     }

@@ -16,6 +16,7 @@
 // An error is told to a client: its size does not matter beside that.
 #![allow(clippy::result_large_err)]
 
+mod activity;
 mod advisory;
 mod backend;
 mod heat;
@@ -43,7 +44,9 @@ pub use rung_shard::{Copy, Database, Directory, ShardPlace};
 pub use server::{Server, ServerConfig, ServerError};
 pub use session::Freshness;
 pub use spread::{Kept, Operator, ShardKeeper};
-pub use statistics::{Counters, Served, SlowStatement, StatementStatistics, Statistics};
+pub use statistics::{
+    Counters, Served, SlowStatement, StatementStatistics, Statistics, normal_form,
+};
 pub use tls::{ServerTls, TlsError};
 pub use users::UserRecord;
 pub use wire::{ParseVerifierError, ScramVerifier, parse_any};

@@ -195,8 +195,12 @@ pub(crate) async fn begin(
 }
 
 fn new_relay(shared: &Arc<Shared>, startup: &Startup) -> Relay {
-    let shelf = AppShelf { shared: Arc::clone(shared), startup: startup.clone() };
     let progress = progress_of(shared, &startup.database);
+    let shelf = AppShelf {
+        shared: Arc::clone(shared),
+        startup: startup.clone(),
+        progress: Arc::clone(&progress),
+    };
     let activity = progress.activity.clone();
     Relay::new(Arc::clone(&progress.writes), Arc::new(shelf)).with_activity(activity)
 }

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use rung_net::{Listener, PoolConfig, Service, WorkerPool};
 use rung_postgres::CancelKey;
 use rung_proto::NodeId;
+use rung_proto::api::SqlSession;
 use rung_proto::format::FORMAT;
 use rung_proto::soft::PoolKind;
 use rung_shard::{Directory, Shard};
@@ -21,6 +22,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 
+use crate::activity::Activity;
 use crate::advisory::LockTables;
 use crate::backend::Cancellation;
 use crate::heat::Heat;
@@ -95,6 +97,7 @@ pub(crate) struct Shared {
     pub this: Weak<Self>,
     pub config: ServerConfig,
     pub statistics: Arc<Statistics>,
+    pub activity: Arc<Activity>,
     /// Keys of databases whose rows are spread.
     pub heat: Heat,
     pub spool: Arc<Spool>,
@@ -152,6 +155,7 @@ impl Shared {
         Self {
             this,
             statistics: Arc::new(Statistics::new(limits.slow_statement)),
+            activity: Activity::new(&config.node_name),
             heat: Heat::default(),
             spool: Spool::new(config.spool.clone(), limits.spool_per_result, limits.spool_total),
             catalogs: Catalogs::default(),
@@ -420,6 +424,30 @@ impl Server {
 
     pub fn statistics(&self) -> &Statistics {
         &self.shared.statistics
+    }
+
+    /// The blockers and long transactions on this node's replicas of embedded databases.
+    pub fn sessions(&self) -> Vec<SqlSession> {
+        self.shared.activity.sessions()
+    }
+
+    /// The sessions that blocked writers here in the last day.
+    pub fn past_blockers(&self) -> Vec<SqlSession> {
+        self.shared.activity.past_blockers()
+    }
+
+    /// Closes the connection of an embedded database's client. Returns whether it is on this node.
+    pub fn terminate(&self, database: &str, process: i32) -> bool {
+        let places = self.shared.places();
+        let place = places.get(&process).filter(|it| *it.user == *database);
+        place.inspect(|it| it.cancellation.terminate()).is_some()
+    }
+
+    /// The reads and the writes of this node's clients, by PostgreSQL database.
+    pub fn postgres_statements(&self) -> Vec<(String, [u64; 2])> {
+        let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        all.iter().map(|(name, it)| (name.clone(), it.statements.each_ref().map(load))).collect()
     }
 
     /// The PostgreSQL databases whose switchover would close a session of this node.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use rung_postgres::{Completed, Startup};
 use rung_proto::NodeId;
 use rung_proto::trace::{self, TraceId};
 
@@ -123,7 +124,7 @@ pub struct Statistics {
     statements: Mutex<HashMap<u64, StatementStatistics>>,
     slow: Mutex<VecDeque<SlowStatement>>,
     /// None where no statement is logged.
-    slow_from: Option<Duration>,
+    pub(crate) slow_from: Option<Duration>,
 }
 
 pub(crate) fn count(counter: &AtomicU64) {
@@ -172,11 +173,42 @@ impl Statistics {
     }
 
     /// Counts statements that a PostgreSQL server has executed for a client of this node.
-    pub(crate) fn relayed(&self, completed: u64, failed: u64) {
-        self.counters.statements.fetch_add(completed + failed, Ordering::Relaxed);
-        if failed > 0 {
-            self.counters.errors.fetch_add(failed, Ordering::Relaxed);
+    pub(crate) fn relayed(&self, done: Completed, reads: Served, of_database: &[AtomicU64; 2]) {
+        let counters = &self.counters;
+        for (counter, count) in [
+            (&counters.statements, done.statements),
+            (&counters.errors, done.errors),
+            (&counters.served[reads as usize], done.reads),
+            (&counters.served[Served::Write as usize], done.writes),
+            (&of_database[0], done.reads),
+            (&of_database[1], done.writes),
+        ] {
+            if count > 0 {
+                counter.fetch_add(count, Ordering::Relaxed);
+            }
         }
+    }
+
+    /// Logs a request to a PostgreSQL server, if it was slow. NUL separates its statements.
+    pub(crate) fn relayed_request(
+        &self,
+        texts: &[u8],
+        (took, failed): (Duration, bool),
+        startup: &Startup,
+        executed_on: Option<NodeId>,
+    ) {
+        if self.slow_from.is_none_or(|from| took < from) {
+            return;
+        }
+        let mut texts =
+            Vec::from_iter(String::from_utf8_lossy(texts).split_terminator('\0').map(normal_form));
+        texts.dedup();
+        let (joined, Startup { database, user, .. }) = (texts.join("; "), startup);
+        let text = cut(&joined, MAX_TEXT);
+        self.remember_slow(
+            text,
+            &Ended { text, hash: 0, took, failed, database, user, rows: None, executed_on },
+        );
     }
 
     /// A statement has ended.
@@ -268,7 +300,7 @@ fn forget_cheapest(statements: &mut HashMap<u64, StatementStatistics>) {
     statements.retain(|_, known| known.total > limit);
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -284,7 +316,7 @@ pub(crate) fn tell(trace: TraceId, text: &str, began: Instant, node: NodeId, did
 
 /// A text with `?` for numbers and strings, and one space for white space and
 /// comments.
-fn normal_form(text: &str) -> String {
+pub fn normal_form(text: &str) -> String {
     let mut normal = String::with_capacity(text.len().min(MAX_TEXT) + 4);
     pieces(text, |piece| normal.push_str(piece));
     normal.truncate(cut(&normal, MAX_TEXT).len());

@@ -67,6 +67,16 @@ pub struct WriteTransaction {
     _activity: ActivityGuard,
 }
 
+/// Observes a transaction that has taken the writer. The shard may abort it while its client is idle.
+pub struct WriterHold(Arc<Mutex<Option<ShardError>>>);
+
+impl WriterHold {
+    /// Whether the transaction still has the writer.
+    pub fn lasts(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+}
+
 enum State {
     Draft(Box<Draft>),
     Held(Handle),
@@ -93,6 +103,12 @@ impl WriteTransaction {
 
     pub(crate) fn draft(shard: &Shard, draft: Draft) -> Self {
         Self::new(shard, State::Draft(Box::new(draft)))
+    }
+
+    /// `None` while the transaction is optimistic.
+    pub fn writer_hold(&self) -> Option<WriterHold> {
+        let State::Held(handle) = &self.state else { return None };
+        Some(WriterHold(Arc::clone(&handle.ended)))
     }
 
     /// Executes a part of the transaction on the writer's thread. Savepoints are

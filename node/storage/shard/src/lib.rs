@@ -71,7 +71,7 @@ pub use directory::{Copy, Database, Directory, ShardPlace};
 pub use draft::{Part, Trial};
 pub use error::{HandOverError, ShardError};
 pub use former::{Former, FormerError};
-pub use interactive::WriteTransaction;
+pub use interactive::{WriteTransaction, WriterHold};
 pub use job::Verdict;
 pub use read::{ReadLevel, ReadTransaction};
 pub use rung_pages::{Compaction, FileUsage};

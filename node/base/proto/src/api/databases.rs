@@ -107,6 +107,13 @@ pub struct DatabaseTop {
     pub postgres: Vec<PostgresStatement>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replica_reads: Vec<ReplicaReads>,
+    /// Blockers and long transactions, the one with the most waiters first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sessions: Vec<super::SqlSession>,
+    /// The sessions that blocked an embedded database's writers in the last day, longest first.
+    /// Their age is the time for which they were seen to hold the write lock.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub past_blockers: Vec<super::SqlSession>,
 }
 
 /// Where the queries of one node's clients ran, with `[db] reads = "replicas"`.

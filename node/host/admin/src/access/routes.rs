@@ -116,6 +116,7 @@ pub const ROUTES: &[Route] = &[
     post("roles/db/{}/backup", Admin).audited("back up the database {}"),
     post("roles/db/{}/move", Admin).audited("move the database {} to PostgreSQL"),
     post("roles/db/{}/scrub", Admin).audited("scrub the database {}"),
+    post("roles/db/{}/terminate", Admin).audited("terminate a session of the database {}"),
     post("roles/db/{}/restore", Local),
     post("roles/db/{}/restore-archive", Local),
     // The role cache.

@@ -101,6 +101,8 @@ fn database_top() -> DatabaseTop {
     };
     DatabaseTop {
         replica_reads: Vec::new(),
+        sessions: Vec::new(),
+        past_blockers: Vec::new(),
         nodes: vec![node],
         statements: vec![statement],
         slow: Vec::new(),

@@ -167,6 +167,8 @@ pub const STORED: &[Stored] = &[
     series("replica", Kind::Counter, &["database", "shard"], &[
         at(0, "rung_db_copy_reads_total"),
         at(1, "rung_db_copy_writes_total"),
+        at(0, "rung_db_postgres_reads_total"),
+        at(1, "rung_db_postgres_writes_total"),
     ]),
     series("instance", Kind::Gauge, &["app", "process", "release", "instance"], &[
         at(1, "rung_web_instance_memory_bytes"),

@@ -11,8 +11,10 @@ mod pooling;
 mod port;
 mod rebalance;
 mod requests;
+mod session_findings;
 mod shard_findings;
 mod shards;
+mod terminate;
 mod top;
 mod url;
 
@@ -100,10 +102,11 @@ impl DbRole {
             "database-top",
             handler(move |call: IncomingCall| {
                 let (here, most) = (Arc::clone(&here), top::wanted(&call.body));
-                async move { Ok(Bytes::from(encoding::encode(&top::here(&here, most)))) }
+                async move { Ok(Bytes::from(encoding::encode(&top::here(&here, most).await))) }
             }),
         )?;
         dumps::serve(&role)?;
+        terminate::serve(&role)?;
         host.offers.client_ports.register(&role.port, url::local_address(host));
         let state = host.control.watch_state();
         host.bindings.provide(Role::Db, move |process| {
@@ -183,6 +186,10 @@ impl NodeRole for DbRole {
         );
         findings.extend(few_files(self.host.name(), open_files::limit()));
         findings
+    }
+
+    fn live_findings(&self) -> BoxFuture<'_, Vec<Finding>> {
+        Box::pin(session_findings::findings(self))
     }
 
     /// Also publishes the use of sessions, which changes as often.

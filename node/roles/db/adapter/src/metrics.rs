@@ -25,6 +25,15 @@ pub fn clients(server: &Server, out: &mut String) {
         .count(&[("level", "linearizable")], done.reads_linearizable)
         .count(&[("level", "primary")], done.reads_primary)
         .count(&[("level", "kept")], done.reads_kept);
+    let databases = server.postgres_statements();
+    let names = ["rung_db_postgres_reads_total", "rung_db_postgres_writes_total"];
+    for (index, name) in names.into_iter().enumerate() {
+        let mut family = counter(out, name, "Statements that PostgreSQL completed for clients.");
+        for (database, counts) in &databases {
+            // Clients of a sharded database connect to its coordinator.
+            family = family.count(&[("database", database), ("shard", "0")], counts[index]);
+        }
+    }
     counter(out, "rung_db_sent_total", "Operations that were executed on other nodes.")
         .count(&[], done.sent);
     counter(out, "rung_db_served_total", "Operations executed here for clients of other nodes.")

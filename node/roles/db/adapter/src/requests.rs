@@ -92,6 +92,9 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
                     }
                 }
             }
+            [database, "terminate"] => {
+                json(&Box::pin(crate::terminate::run(role, database, request.json()?)).await?)
+            }
             [database, "scrub"] => {
                 let wanted = request.json::<ScrubRequested>()?;
                 json(&rung_storage::start_scrub(storage, database, wanted).await?)
@@ -141,7 +144,8 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
             .next(format!("`ctl db backup {name}` exports its data")));
     }
     let is_there = ["url", "metrics", "settings", "shards", "backup", "restore", "restore-archive"]
-        .contains(&what);
+        .contains(&what)
+        || what == "terminate";
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };
     let next = "`ctl help db` lists the commands";
     postgres::refuse(database, &format!("no `ctl db {what}` in this version of Rung"), next)

@@ -1,5 +1,6 @@
 //! What the databases' clients do, gathered from every node.
 
+use std::cmp::Reverse;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -8,7 +9,9 @@ use rung_control_plane::state::DatabaseRecord;
 use rung_db::Server;
 use rung_host::protocol::service;
 use rung_postgres_replicas::statements;
-use rung_proto::api::{DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, StatementTop};
+use rung_proto::api::{
+    DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop,
+};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 
@@ -16,7 +19,7 @@ use crate::DbRole;
 
 /// Statements that each node tells.
 const MOST: usize = 20;
-const ASK: Duration = Duration::from_secs(2);
+const ASK: Duration = Duration::from_secs(3);
 
 /// Statements that are looked at for advice on keys.
 pub const MANY: usize = 300;
@@ -27,7 +30,18 @@ pub fn wanted(body: &[u8]) -> usize {
 }
 
 /// What this node has served since it started, with so many statements.
-pub fn here(role: &DbRole, most: usize) -> DatabaseTop {
+pub async fn here(role: &DbRole, most: usize) -> DatabaseTop {
+    let mut top = counted(role, most);
+    if let Some(server) =
+        role.port.server().filter(|_| role.host.control.state().format >= SqlSession::FORMAT)
+    {
+        (top.sessions, top.past_blockers) = (server.sessions(), server.past_blockers());
+        top.sessions.extend(Box::pin(statements::sessions(&role.postgres)).await);
+    }
+    top
+}
+
+fn counted(role: &DbRole, most: usize) -> DatabaseTop {
     let Some(server) = role.port.server() else { return DatabaseTop::default() };
     let (statistics, name) = (server.statistics(), || role.host.name().to_owned());
     let milliseconds = |duration: Duration| duration.as_secs_f64() * 1e3;
@@ -79,8 +93,8 @@ pub fn here(role: &DbRole, most: usize) -> DatabaseTop {
             })
             .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
-        postgres: Vec::new(),
         replica_reads: server.replica_reads(role.host.name()),
+        ..DatabaseTop::default()
     }
 }
 
@@ -101,20 +115,24 @@ pub async fn everywhere(role: &DbRole) -> DatabaseTop {
 
 /// The same with so many statements of each node.
 pub async fn gather(role: &DbRole, most: usize) -> DatabaseTop {
-    let mut all = here(role, most);
     let members = role.host.membership.view();
     let others = members.active().map(|member| member.node).filter(|other| *other != role.host.id);
-    let answers = join_all(others.map(|other| ask(role, other, most))).await;
+    let answers = join_all(others.map(|other| ask(role, other, most)));
+    let (mut all, answers) = tokio::join!(here(role, most), answers);
     for answer in answers.into_iter().flatten() {
         all.nodes.extend(answer.nodes);
         all.statements.extend(answer.statements);
         all.slow.extend(answer.slow);
+        all.sessions.extend(answer.sessions);
+        all.past_blockers.extend(answer.past_blockers);
         all.hot.extend(answer.hot);
         all.replica_reads.extend(answer.replica_reads);
     }
     all.nodes.sort_by(|a, b| a.node.cmp(&b.node));
     all.statements.sort_by(|a, b| b.total_ms.total_cmp(&a.total_ms));
     all.replica_reads.sort_by(|a, b| (&a.database, &a.node).cmp(&(&b.database, &b.node)));
+    all.sessions.sort_by_key(|it| Reverse((it.blocked, it.age_ms)));
+    all.past_blockers.sort_by_key(|it| Reverse(it.age_ms));
     all.slow.sort_by_key(|slow| slow.at_ms);
     all
 }

@@ -16,6 +16,7 @@ pub mod probe;
 pub mod process;
 pub mod running;
 pub mod schema_version;
+pub mod sessions;
 pub mod settings;
 pub mod socket;
 pub mod sql;

@@ -63,7 +63,7 @@ fn citus(database: &DatabaseRecord, state: &State, view: &View) -> Option<Findin
 fn blocked(database: &DatabaseRecord, view: &View) -> Option<Finding> {
     let blocker =
         database.shards.values().find_map(|it| view.primary(it.group)?.1.blocker.as_ref())?;
-    let next = "end that transaction, for example with pg_terminate_backend";
+    let next = "end that transaction, for example with `ctl db terminate`";
     Some(finding(Severity::Warning, "databases", format!("{}: {blocker}", database.name), next))
 }
 

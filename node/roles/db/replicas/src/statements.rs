@@ -1,4 +1,4 @@
-//! The rows of `pg_stat_statements` from all servers, for `ctl db top`.
+//! The statements and sessions of all servers, for `ctl db top`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_host::protocol::service;
 use rung_postgres::{Home, top_statements};
-use rung_proto::api::PostgresStatement;
+use rung_proto::api::{PostgresStatement, SqlSession};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 use serde::{Deserialize, Serialize};
@@ -23,13 +23,40 @@ pub(crate) struct Request {
     pub statements: usize,
 }
 
-/// The top statements of this node's servers. A server that does not respond is omitted.
-pub(crate) async fn here(replicas: &Replicas, limit: usize) -> Vec<PostgresStatement> {
+/// This node's servers, with the names of their databases.
+fn servers(replicas: &Replicas) -> Vec<(String, Home)> {
     let state = replicas.host.control.state();
-    let servers: Vec<(String, Home)> = databases(&state)
+    databases(&state)
         .filter(|(it, shard)| !it.is_inactive() && replicas.member(shard.group).is_some())
         .map(|(database, shard)| (database.name.clone(), replicas.home(shard.group)))
-        .collect();
+        .collect()
+}
+
+/// The blockers and long transactions of this node's servers that respond.
+pub async fn sessions(replicas: &Replicas) -> Vec<SqlSession> {
+    let (servers, mut queries) = (servers(replicas), Vec::new());
+    for (database, home) in &servers {
+        queries.push(timeout(QUERY, rung_postgres::sessions(home, replicas.host.name(), database)));
+    }
+    let all = join_all(queries).await.into_iter().flatten().flatten().flatten();
+    all.map(|it| SqlSession { text: rung_db::normal_form(&it.text), ..it }).collect()
+}
+
+/// Returns whether a server on this node has terminated the session.
+pub async fn terminate(replicas: &Replicas, session: &SqlSession) -> bool {
+    for (database, home) in servers(replicas) {
+        if database == session.database
+            && rung_postgres::terminate(&home, session.pid).await == Ok(true)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// The top statements of this node's servers. A server that does not respond is omitted.
+pub(crate) async fn here(replicas: &Replicas, limit: usize) -> Vec<PostgresStatement> {
+    let servers = servers(replicas);
     let mut queries = Vec::new();
     for (database, home) in &servers {
         queries.push(timeout(QUERY, top_statements(home, replicas.host.name(), database, limit)));

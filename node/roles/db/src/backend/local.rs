@@ -12,6 +12,7 @@ use rung_sql::advisory::{LockLife, SessionLocks};
 use rung_sql::{Context, CopyIn, Executor, Kind, Scope, SqlError, SqlState};
 
 use super::{Answer, Bounds, Call, Failure, Level, Open, Operation};
+use crate::activity;
 use crate::advisory::HeldLocks;
 use crate::rows::{Rows, Spool};
 use crate::server::Shared;
@@ -36,6 +37,7 @@ pub(crate) struct LocalSession {
     copy: Option<(CopyIn, Context)>,
     /// Advisory locks, if this copy is the primary.
     locks: HeldLocks,
+    activity: Arc<activity::Session>,
 }
 
 /// What one execution gives: an error of the statement is a result too.
@@ -50,6 +52,7 @@ impl LocalSession {
             is_repeatable: false,
             copy: None,
             locks: HeldLocks::new(Arc::clone(&shared.lock_tables), database),
+            activity: shared.activity.register(database),
         }
     }
 
@@ -83,6 +86,22 @@ impl LocalSession {
         operation: Operation,
         bounds: &Bounds,
     ) -> Result<Answer, Failure> {
+        let activity = Arc::clone(&self.activity);
+        let may_wait = activity.begin(&operation);
+        let result = tokio::select! {
+            biased;
+            result = self.dispatch(operation, bounds) => result,
+            never = activity.sample_while_waiting(), if may_wait => match never {},
+        };
+        match &self.transaction {
+            Transaction::None => activity.end(),
+            Transaction::Snapshot(_) => activity.pause(None),
+            Transaction::Writer(writer) => activity.pause(writer.writer_hold()),
+        }
+        result
+    }
+
+    async fn dispatch(&mut self, operation: Operation, bounds: &Bounds) -> Result<Answer, Failure> {
         if let Operation::Read { call, level: Level::Primary }
         | Operation::Run { call, open: Open::Snapshot(Level::Primary) } = &operation
             && Self::is_primary(&self.shard)
@@ -294,7 +313,9 @@ impl LocalSession {
     async fn write(&mut self, call: Arc<Call>, bounds: &Bounds) -> Result<Answer, Failure> {
         let spool = self.spool.clone();
         let length = length_of(&call);
-        let work = move |executor: &mut Executor| match execute(executor, &call, Rows::new(&spool))
+        let activity = Arc::clone(&self.activity);
+        let work = move |executor: &mut Executor| match activity
+            .execute(|| execute(executor, &call, Rows::new(&spool)))
         {
             Ok(answer) => Verdict::Keep(Ok(answer)),
             Err(error) => Verdict::Undo(Err(error)),
@@ -310,7 +331,10 @@ impl LocalSession {
 
     async fn alone(&mut self, call: Arc<Call>, bounds: &Bounds) -> Result<Answer, Failure> {
         let spool = self.spool.clone();
-        let work = move |executor: &mut Executor| execute(executor, &call, Rows::new(&spool));
+        let activity = Arc::clone(&self.activity);
+        let work = move |executor: &mut Executor| {
+            activity.execute(|| execute(executor, &call, Rows::new(&spool)))
+        };
         let (answer, token) = self.shard.alone(bounds.left(), &bounds.cancel, work).await?;
         with_token(answer, token)
     }
@@ -393,8 +417,9 @@ impl LocalSession {
                 Err(error) => Err(error),
             }
         } else {
+            let activity = Arc::clone(&self.activity);
             let work = move |executor: &mut Executor, _: &Turn| {
-                execute(executor, &call, Rows::new(&spool))
+                activity.execute(|| execute(executor, &call, Rows::new(&spool)))
             };
             writer.try_short(left, cancel, trial, length, work).await
         };
@@ -489,6 +514,7 @@ impl LocalSession {
     /// Gives up what is open.
     pub async fn rollback(&mut self) {
         self.copy = None;
+        self.activity.end();
         match std::mem::replace(&mut self.transaction, Transaction::None) {
             Transaction::None => {}
             Transaction::Snapshot(snapshot) => drop(snapshot),

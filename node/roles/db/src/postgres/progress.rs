@@ -26,6 +26,8 @@ const AGAIN: Duration = Duration::from_millis(50);
 pub struct Progress {
     /// How often its clients have written.
     pub writes: Arc<AtomicU64>,
+    /// The reads and the writes that its clients have completed.
+    pub statements: [AtomicU64; 2],
     /// The sessions of this node that a switchover would close.
     pub activity: rung_runtime::Activity,
     /// The Raft group that the known positions belong to.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use rung_postgres::reads::{Read, Reason, ReplicaSession};
-use rung_postgres::{Relay, Startup, Told, is_one_request};
+use rung_postgres::{Completed, Relay, Startup, Told, is_one_request};
 use rung_proto::{GroupId, NodeId};
 use rung_sql::{SqlError, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -153,6 +153,7 @@ impl Router {
             let now = places.get(&profile.startup.database).and_then(|it| it.read_targets.as_ref());
             now.is_none_or(|it| it.term != targets.term || !it.replicas.contains(&server.node))
         };
+        let began = std::time::Instant::now();
         let outcome = tokio::select! {
             outcome = self.run(targets, server, &mut session, &mut read, is_pooled) => outcome,
             _ = places.wait_for(has_left) => Err(Reason::Unavailable),
@@ -161,7 +162,16 @@ impl Router {
         self.progress.replicas.record(server, outcome.as_ref().err().copied());
         let (response, has_failed) = outcome?;
         relay.memory().note_read(&read);
-        self.shared.statistics.relayed((!has_failed).into(), has_failed.into());
+        let (reads, errors) = ((!has_failed).into(), has_failed.into());
+        let (done, counts) =
+            (Completed { statements: 1, errors, reads, writes: 0 }, &self.shared.statistics);
+        counts.relayed(done, statistics::Served::ReadCurrent, &self.progress.statements);
+        counts.relayed_request(
+            &read.text,
+            (began.elapsed(), has_failed),
+            &profile.startup,
+            Some(server.node),
+        );
         if let Some(Told { trace, text, since }) = traced {
             statistics::tell(trace, &text, since, server.node, "on PostgreSQL");
         }

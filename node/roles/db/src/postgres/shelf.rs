@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rung_postgres::{Found, IsStateKnown, Keep, Shelf, Startup};
+use rung_postgres::{Completed, Found, IsStateKnown, Keep, Shelf, SlowRequest, Startup};
+use rung_proto::NodeId;
 use rung_proto::trace::TraceId;
 use tokio::time::timeout;
 
+use super::progress::Progress;
 use super::{only_reads, progress_of};
 use crate::kept::Key;
 use crate::server::Shared;
@@ -23,6 +25,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct AppShelf {
     pub shared: Arc<Shared>,
     pub startup: Startup,
+    pub progress: Arc<Progress>,
 }
 
 impl AppShelf {
@@ -34,20 +37,39 @@ impl AppShelf {
         }
         Key::of_parts(&parts)
     }
+
+    /// The node of the session's server.
+    fn server(&self) -> Option<NodeId> {
+        let places = self.shared.config.postgres.borrow();
+        let place = places.get(&self.startup.database)?;
+        place.reads_at.filter(|_| only_reads(&self.startup)).or(place.node)
+    }
 }
 
 impl Shelf for AppShelf {
     fn tell(&self, trace: TraceId, text: &str, since: Instant) {
-        let places = self.shared.config.postgres.borrow().clone();
-        let place = places.get(&self.startup.database);
-        let copy = place.and_then(|place| place.reads_at).filter(|_| only_reads(&self.startup));
-        if let Some(node) = copy.or(place.and_then(|place| place.node)) {
+        if let Some(node) = self.server() {
             statistics::tell(trace, text, since, node, "on PostgreSQL");
         }
     }
 
-    fn count(&self, completed: u64, failed: u64) {
-        self.shared.statistics.relayed(completed, failed);
+    fn count(&self, completed: Completed) {
+        let reads =
+            if only_reads(&self.startup) { Served::ReadSession } else { Served::ReadPrimary };
+        self.shared.statistics.relayed(completed, reads, &self.progress.statements);
+    }
+
+    fn slow_threshold(&self) -> Option<Duration> {
+        self.shared.statistics.slow_from
+    }
+
+    fn log_slow(&self, SlowRequest { texts, took, has_failed }: SlowRequest) {
+        self.shared.statistics.relayed_request(
+            &texts,
+            (took, has_failed),
+            &self.startup,
+            self.server(),
+        );
     }
 
     fn routes_reads(&self) -> bool {

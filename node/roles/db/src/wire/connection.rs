@@ -14,6 +14,7 @@ use super::frontend::{Header, Message, Target};
 use super::parse;
 use super::startup::{self, Admitted, Started};
 use super::stream::{WireError, WireStream};
+use crate::backend::Cancellation;
 use crate::postgres;
 use crate::rows::Rows;
 use crate::server::Shared;
@@ -64,13 +65,14 @@ pub(crate) async fn serve(
             return postgres::serve(&shared, wire, *session, &place).await;
         }
     };
-    let shutdown = shared.shutdown.subscribe();
+    let (shutdown, canceled) = (shared.shutdown.subscribe(), place.cancellation().listen());
     let switch = EngineSwitch::new(&shared, session.database());
     let mut connection = Connection {
         shared,
         wire,
         session,
         shutdown,
+        canceled,
         switch,
         is_between_transactions: true,
         skipping: false,
@@ -87,6 +89,7 @@ pub(super) struct Connection {
     pub wire: WireStream,
     pub session: Session,
     shutdown: watch::Receiver<bool>,
+    canceled: watch::Receiver<u64>,
     switch: EngineSwitch,
     is_between_transactions: bool,
     /// After an error in the extended protocol nothing is done until Sync.
@@ -177,6 +180,13 @@ impl Connection {
 
     /// Waits for the client, no longer than it may be idle.
     async fn next_header(&mut self) -> Result<Header, End> {
+        let terminated = || {
+            let message = "terminating connection due to administrator command";
+            End::Fatal(SqlError::new(SqlState::ADMIN_SHUTDOWN, message))
+        };
+        if Cancellation::is_termination(*self.canceled.borrow()) {
+            return Err(terminated());
+        }
         if let Some(header) = self.wire.peek(0) {
             return Ok(header);
         }
@@ -202,10 +212,8 @@ impl Connection {
         tokio::select! {
             biased;
             header = self.wire.header() => Ok(header?),
-            _ = self.shutdown.wait_for(|ends| *ends) => Err(End::Fatal(SqlError::new(
-                SqlState::ADMIN_SHUTDOWN,
-                "terminating connection due to administrator command",
-            ))),
+            _ = self.shutdown.wait_for(|ends| *ends) => Err(terminated()),
+            _ = self.canceled.wait_for(|it| Cancellation::is_termination(*it)) => Err(terminated()),
             error = self.switch.happened() => Err(End::Fatal(error)),
             () = idle => Err(End::Fatal(SqlError::new(state, what))),
             error = self.session.locks_lost() => Err(End::Fatal(error)),

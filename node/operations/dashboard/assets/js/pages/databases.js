@@ -47,6 +47,29 @@ function slowQueries(name, top) {
   });
 }
 
+function sessions(name, top) {
+  const open = (top.sessions ?? []).filter((it) => it.database === name);
+  if (!open.length) return empty("No session blocks another or has a long transaction.");
+  return table(open, (it) => `${it.node} ${it.pid} ${open.indexOf(it)}`, {
+    Statement: sql,
+    Session: (it) => [`${it.pid} on ${it.node}`, h("div.muted", it.application)],
+    State: (it) => badge(it.active ? "active" : "idle", it.blocked ? "bad" : "warn"),
+    "#Age": (it) => format.duration(it.age_ms),
+    "#Blocks": (it) => format.number(it.blocked),
+    "To end it": (it) => h("code", `ctl db terminate ${name} ${it.pid}`),
+  });
+}
+
+function pastBlockers(name, top) {
+  const past = (top.past_blockers ?? []).filter((it) => it.database === name);
+  if (!past.length) return empty("No statement has blocked writers for a second.");
+  return table(past, (it) => `${it.node} ${it.text}`, {
+    Statement: sql,
+    "#Held the lock": (it) => format.duration(it.age_ms),
+    "#Blocked writers": (it) => format.number(it.blocked),
+  });
+}
+
 function topStatements(statements) {
   if (!statements.length) return empty("No statements have been recorded.");
   return table(statements.slice(0, MAX_STATEMENTS), (it) => `${it.node} ${it.text}`, {
@@ -66,7 +89,12 @@ function statements(name, engine) {
   const [title, select] = engine === "postgres"
     ? ["Statements by total time", (it) => (it.postgres ?? []).filter(({ database }) => database === name)]
     : ["Statements by total time, of all embedded databases", (it) => it.statements];
-  return [section("Slow queries", loaded(top, (it) => slowQueries(name, it))), section(title, loaded(top, (it) => topStatements(select(it))))];
+  return [
+    section("Blockers and long transactions", loaded(top, (it) => sessions(name, it))),
+    engine === "embedded" && section("Blockers of the last day", loaded(top, (it) => pastBlockers(name, it))),
+    section("Slow queries", loaded(top, (it) => slowQueries(name, it))),
+    section(title, loaded(top, (it) => topStatements(select(it)))),
+  ];
 }
 
 function databasePage(name, shards) {

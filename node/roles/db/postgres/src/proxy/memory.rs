@@ -21,6 +21,7 @@ pub mod pooled;
 pub mod routed;
 mod shapes;
 mod statements;
+pub mod timing;
 
 /// So much of a request is read, in bytes. Of a longer one, only that it is one.
 const MAX_READ: usize = 64 * 1024;
@@ -57,6 +58,8 @@ struct Request {
     has_failed: bool,
     /// It ends with Sync, which a server overlooks while rows are copied to it.
     by_sync: bool,
+    /// See [`timing::SlowRequest::texts`].
+    texts: Vec<u8>,
 }
 
 /// What a client has said since the server owed it nothing, as long as no word of an answer
@@ -111,8 +114,8 @@ pub struct Memory {
     writes: bool,
     /// A transaction that has written has ended.
     pub has_written: bool,
-    /// Statements that have completed, and that have failed, since the relay last counted them.
-    pub ended: (u64, u64),
+    pub ended: timing::Completed,
+    pub timing: timing::Timing,
     /// Something of the server is on its way to the client.
     pub is_telling: bool,
     /// What it does for a request whose life is followed.
@@ -158,7 +161,8 @@ impl Default for Memory {
             is_over: false,
             writes: false,
             has_written: false,
-            ended: (0, 0),
+            ended: timing::Completed::default(),
+            timing: timing::Timing::default(),
             is_telling: false,
             told: None,
             pooled: None,
@@ -325,6 +329,7 @@ impl Memory {
         self.track_uses(kind, body);
         self.routing.track(kind);
         let mut request = self.next.take().unwrap_or_default();
+        self.time_message(kind, body, &mut request);
         match kind {
             b'Q' => {
                 let text = body.strip_suffix(&[0]).unwrap_or(body);
@@ -398,11 +403,15 @@ impl Memory {
                 self.reported.insert(name, split(value).0);
             }
             b'C' => {
-                self.writes |= !only_reads(body);
-                self.ended.0 += 1;
+                let writes = !only_reads(body);
+                self.writes |= writes;
+                self.ended.statements += 1;
+                self.ended.reads += u64::from(body.starts_with(b"SELECT"));
+                self.ended.writes += u64::from(writes);
             }
             b'E' => {
-                self.ended.1 += 1;
+                self.ended.statements += 1;
+                self.ended.errors += 1;
                 let mut fields = body.split(|byte| *byte == 0);
                 self.is_over |= fields.any(|field| field == b"VFATAL" || field == b"VPANIC");
                 if let Some(request) = self.asked.front_mut().or(self.next.as_mut()) {
@@ -429,7 +438,8 @@ impl Memory {
     }
 
     /// Keeps what a request has left behind.
-    fn settle(&mut self, request: Request, status: u8) {
+    fn settle(&mut self, mut request: Request, status: u8) {
+        self.time_response(&mut request);
         // A Query drops the unnamed statement.
         if !request.by_sync {
             self.forget(b"");

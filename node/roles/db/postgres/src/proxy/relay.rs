@@ -67,7 +67,9 @@ pub struct Relay {
 impl Relay {
     /// One that counts what the client writes, and does not ask for what is on the shelf.
     pub fn new(writes: Arc<AtomicU64>, shelf: Arc<dyn Shelf>) -> Self {
-        Self { writes, spared: Spared::new(shelf), ..Self::default() }
+        let mut memory = Memory::default();
+        memory.timing.threshold = shelf.slow_threshold();
+        Self { memory: Mutex::new(memory), writes, spared: Spared::new(shelf), ..Self::default() }
     }
 
     /// Records in `activity` when a switchover would close the session.
@@ -249,7 +251,7 @@ impl Relay {
                 if std::mem::take(&mut memory.has_written) {
                     self.writes.fetch_add(1, Ordering::AcqRel);
                 }
-                self.spared.count(std::mem::take(&mut memory.ended));
+                self.spared.count(&mut memory);
                 (taken, memory.edited(&input[..taken.length]))
             };
             self.spared.hear(&said);

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::proxy::catalog::Catalog;
 use crate::proxy::classifier::{Effects, Uses, traces};
 use crate::proxy::memory::Memory;
+use crate::proxy::memory::timing::{Completed, SlowRequest};
 use crate::server::wire::{HEADER, header, split};
 
 /// The longest answer that is kept, in bytes.
@@ -51,7 +52,12 @@ pub trait Shelf: Send + Sync {
     fn tell(&self, trace: TraceId, text: &str, since: Instant);
 
     /// Counts statements that the server has completed, and that have failed.
-    fn count(&self, completed: u64, failed: u64);
+    fn count(&self, completed: Completed);
+
+    /// Requests that take this long are passed to [`Self::log_slow`].
+    fn slow_threshold(&self) -> Option<Duration>;
+
+    fn log_slow(&self, request: SlowRequest);
 
     /// Whether the client's queries may run on replicas.
     fn routes_reads(&self) -> bool {
@@ -88,9 +94,13 @@ impl Spared {
         }
     }
 
-    pub fn count(&self, (completed, failed): (u64, u64)) {
-        if let Some(shelf) = self.shelf.as_ref().filter(|_| completed + failed > 0) {
-            shelf.count(completed, failed);
+    pub fn count(&self, memory: &mut Memory) {
+        let completed = std::mem::take(&mut memory.ended);
+        if let Some(shelf) = self.shelf.as_ref().filter(|_| completed.statements > 0) {
+            shelf.count(completed);
+        }
+        if let Some((shelf, request)) = self.shelf.as_ref().zip(memory.timing.slow.take()) {
+            shelf.log_slow(request);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::proxy::classifier::{Tie, Trace};
 pub struct Step {
     name: Box<[u8]>,
     /// `None` for Close.
-    parse: Option<Bytes>,
+    pub(super) parse: Option<Bytes>,
     traces: Vec<Trace>,
     /// How many messages of the request precede it.
     position: usize,

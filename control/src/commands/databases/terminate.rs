@@ -1,0 +1,24 @@
+//! `ctl db terminate`.
+
+use rung_proto::Failure;
+use rung_proto::api::{SqlSession, TerminateRequest};
+
+use crate::client::Client;
+use crate::output::Screen;
+use crate::render::databases;
+use crate::wire::encode;
+
+pub async fn run(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+    request: &TerminateRequest,
+) -> Result<(), Failure> {
+    let path = format!("/api/v1/databases/{}/terminate", encode(database));
+    let session: SqlSession = client.long_change(&path, request).await?;
+    let table = |it: &SqlSession| screen.table(&databases::sessions(std::slice::from_ref(it)));
+    screen.show(&session, |it| vec![it.pid.to_string()], table);
+    let verb = if request.dry_run { "would be" } else { "was" };
+    screen.note(&format!("session {} {verb} terminated", session.pid));
+    Ok(())
+}

@@ -1,0 +1,42 @@
+//! Database sessions that block others or run for long.
+
+use serde::{Deserialize, Serialize};
+
+/// A session with an open transaction or a running statement.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SqlSession {
+    /// The node that executes its statements.
+    pub node: String,
+    pub database: String,
+    /// Its `pg_backend_pid()`.
+    pub pid: i32,
+    pub application: String,
+    /// Whether it executes a statement, as opposed to waiting for its client.
+    pub active: bool,
+    /// The age of its transaction.
+    pub age_ms: u64,
+    /// The number of sessions that wait for it, directly or behind others.
+    pub blocked: u32,
+    /// Its current or last statement, with `?` for constants.
+    pub text: String,
+}
+
+impl SqlSession {
+    /// The cluster format from which nodes report and terminate sessions.
+    pub const FORMAT: u32 = 20;
+    /// A transaction that blocks no other is reported from this age on.
+    pub const MIN_AGE_MS: u64 = 5_000;
+    /// The maximum number that is reported for each server.
+    pub const MAX_REPORTED: usize = 20;
+}
+
+/// Closes a session that `ctl db top` lists.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TerminateRequest {
+    pub pid: i32,
+    /// Required if servers on several nodes list that process ID.
+    #[serde(default)]
+    pub node: Option<String>,
+    #[serde(default)]
+    pub dry_run: bool,
+}

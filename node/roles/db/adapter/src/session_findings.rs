@@ -1,0 +1,91 @@
+//! What `ctl doctor` reports about blockers, long transactions and slow statements.
+//!
+//! Redaction for operators relies on the form of these messages: the fourth word is the database,
+//! and whatever its clients chose follows the first colon.
+
+use rung_control_plane::state::StoreKind;
+use rung_host::clock::now_ms;
+use rung_host::doctor::finding;
+use rung_proto::api::{Finding, Severity, SlowStatement, SqlSession};
+
+use crate::{DbRole, top};
+
+/// Of each kind, for each database.
+const MAX_FINDINGS: usize = 3;
+const LONG_TRANSACTION_MS: u64 = 60_000;
+const SLOW_WINDOW_MS: u64 = 300_000;
+/// Fewer slow statements within the window are only a note.
+const MANY_SLOW: usize = 10;
+
+pub async fn findings(role: &DbRole) -> Vec<Finding> {
+    let (state, mut findings) = (role.host.control.state(), Vec::new());
+    if role.port.server().is_none() {
+        return findings;
+    }
+    let top = top::gather(role, 0).await;
+    for (name, store) in &state.databases {
+        let sessions = top.sessions.iter().filter(|it| it.database == *name);
+        let notable = sessions.filter(|it| it.blocked > 0 || it.age_ms >= LONG_TRANSACTION_MS);
+        findings.extend(notable.take(MAX_FINDINGS).map(open_session));
+        if store.kind == StoreKind::Database {
+            let past = top.past_blockers.iter().filter(|it| it.database == *name);
+            findings.extend(past.take(MAX_FINDINGS).map(past_blocker));
+        }
+        findings.extend(slow_statements(name, &top.slow));
+    }
+    findings
+}
+
+fn count(number: u32, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn quote(session: &SqlSession) -> String {
+    let state = if session.active { "running" } else { "idle after" };
+    match session.application.as_str() {
+        "" => format!("{state} {}", session.text),
+        application => format!("{application}, {state} {}", session.text),
+    }
+}
+
+fn open_session(session: &SqlSession) -> Finding {
+    let SqlSession { database, pid, node, .. } = session;
+    let seconds = session.age_ms / 1000;
+    let what = match session.blocked {
+        0 => format!("has been in a transaction for {seconds} s"),
+        blocked => {
+            format!("holds a lock that blocks {}, after {seconds} s", count(blocked, "session"))
+        }
+    };
+    let message = format!("session {pid} of {database} on {node} {what}: {}", quote(session));
+    let next = format!("`ctl db terminate {database} {pid}` closes it and rolls it back");
+    finding(Severity::Warning, "sessions", message, &next)
+}
+
+fn past_blocker(session: &SqlSession) -> Finding {
+    let (database, seconds) = (&session.database, session.age_ms / 1000);
+    let message = format!(
+        "a transaction of {database} held the write lock for {seconds} s and blocked {} in the last day: {}",
+        count(session.blocked, "writer"),
+        quote(session)
+    );
+    let next = format!(
+        "the embedded engine has one writer; use shorter transactions, or run \
+         `ctl db move-engine {database} --to postgres`"
+    );
+    finding(Severity::Warning, "statements", message, &next)
+}
+
+fn slow_statements(database: &str, all: &[SlowStatement]) -> Option<Finding> {
+    let since_ms = now_ms().saturating_sub(SLOW_WINDOW_MS);
+    let recent =
+        Vec::from_iter(all.iter().filter(|it| it.database == database && it.at_ms >= since_ms));
+    let slowest = recent.iter().max_by(|a, b| a.took_ms.total_cmp(&b.took_ms))?;
+    let message = format!(
+        "slow statements of {database} took up to {:.1} s in the last 5 minutes: {}",
+        slowest.took_ms / 1000.0,
+        slowest.text
+    );
+    let severity = if recent.len() < MANY_SLOW { Severity::Ok } else { Severity::Warning };
+    Some(finding(severity, "statements", message, "`ctl db top` lists them"))
+}
