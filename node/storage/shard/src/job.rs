@@ -72,10 +72,6 @@ pub(crate) enum Written {
 }
 
 impl Job {
-    pub fn is_compaction(&self) -> bool {
-        matches!(self.kind, JobKind::Compact(..))
-    }
-
     /// A job, and how far it is, for the one who waits for it.
     pub fn new(until: Instant, cancel: &Cancel, kind: JobKind) -> (Self, Stage) {
         let stage = Stage::default();
@@ -86,7 +82,7 @@ impl Job {
             apart: false,
             claim: None,
             breaks_claims: false,
-            is_background: false,
+            is_background: matches!(kind, JobKind::Compact(..)),
             kind,
         };
         (job, stage)
