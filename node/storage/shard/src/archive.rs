@@ -5,6 +5,7 @@
 //! everywhere.
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::token::Token;
 
 /// Bytes of entries that the log keeps for an archive at most.
 const KEEP_BYTES: u64 = 128 << 20;
+const MAX_EXPORTS: u32 = 3;
 
 /// An applied entry of the log.
 #[derive(Clone, Debug)]
@@ -137,17 +139,25 @@ impl Shard {
         path: &Path,
     ) -> Result<Token, ShardError> {
         self.read_barrier(level, deadline).await?;
-        let (snapshot, path) = (self.snapshot().await?, path.to_owned());
-        let token = self.core().token(&snapshot.header().position);
-        let write = move || snapshot.write_file(std::fs::File::create(path)?);
-        let written = tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other);
-        written.flatten().map(|()| token).map_err(|error| ShardError::Failed(error.to_string()))
+        let mut attempts = 0;
+        loop {
+            let (snapshot, path) = (self.snapshot().await?, path.to_owned());
+            let token = self.core().token(&snapshot.header().position);
+            let write = move || snapshot.write_file(std::fs::File::create(path)?);
+            attempts += 1;
+            match tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten() {
+                Ok(()) => return Ok(token),
+                // A compaction that truncates the file aborts its snapshots.
+                Err(error) if error.kind() == io::ErrorKind::Other && attempts < MAX_EXPORTS => {}
+                Err(error) => return Err(ShardError::Failed(error.to_string())),
+            }
+        }
     }
 
     /// The newest time of an entry that was applied since the copy was opened, in
     /// milliseconds since 1970; 0 when there was none, or a wrong clock put it far in the future.
     pub fn newest_entry_ms(&self) -> u64 {
-        const MAX_AHEAD: std::time::Duration = std::time::Duration::from_secs(3600);
+        const MAX_AHEAD: Duration = Duration::from_secs(3600);
         let newest_ms = self.core().counts.newest_entry_ms.load(Ordering::Acquire);
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
         if u128::from(newest_ms) > (now + MAX_AHEAD).as_millis() { 0 } else { newest_ms }
