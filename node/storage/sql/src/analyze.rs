@@ -61,6 +61,8 @@ pub(crate) struct Analyzer<'a> {
     lifted_values: Vec<LiftedValue>,
     /// See [`Plan::likes`].
     likes: BTreeSet<(String, String)>,
+    /// Of the query that was completed last, which finally is the outermost one.
+    top_rows: Option<crate::executor::TopRows>,
     alias_count: usize,
     named_queries: Vec<NamedQuery>,
     depth: usize,
@@ -194,6 +196,7 @@ impl<'a> Analyzer<'a> {
             parameters: parameter_types.iter().map(known).collect(),
             lifted_values: Vec::new(),
             likes: BTreeSet::new(),
+            top_rows: None,
             alias_count: 0,
             named_queries: Vec::new(),
             depth: 0,

@@ -17,6 +17,7 @@ mod like_ranges;
 mod plans;
 mod regex_indexes;
 mod run;
+mod top_rows;
 mod touched;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub use copy_split::{CopyRow, CopySplit};
 pub(crate) use copy_text::write_text as write_copy_text;
 pub(crate) use generic_plan::GenericPlan;
 pub(crate) use regex_indexes::RegexIndexes;
+pub(crate) use top_rows::{SortKey, TopRows};
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};
@@ -377,6 +379,7 @@ impl Executor {
             tables: Default::default(),
             likes: Default::default(),
             generic: Default::default(),
+            top_rows: None,
         };
         self.explained(error, &plan, &[])
     }

@@ -7,14 +7,15 @@ use sqlparser::ast::{
 
 use super::Analyzer;
 use super::casts::{Conversion, needs_value};
-use super::expression::{Expression, collated};
+use super::expression::{Expression, Form, collated};
 use super::scope::{Scope, folded};
 use super::translate::unnested;
-use crate::{PgType, SqlError, SqlState};
+use crate::executor::{SortKey, TopRows};
+use crate::{Catalog, PgType, SqlError, SqlState};
 
 /// Whether an item sorts downwards, and where nulls go.
-#[derive(Clone, Copy)]
-pub(super) struct Direction {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Direction {
     descending: bool,
     nulls_first: bool,
 }
@@ -50,6 +51,35 @@ impl Direction {
             (true, true) => " DESC NULLS FIRST",
             (true, false) => " DESC",
         }
+    }
+}
+
+/// The `ORDER BY` of a `SELECT` without grouping, and its first key.
+#[derive(Clone, Debug)]
+pub(crate) struct Sorting {
+    pub key: Expression,
+    pub direction: Direction,
+    pub clause: String,
+    pub has_where: bool,
+}
+
+impl Sorting {
+    /// The second plan of a translated query and its limit clause, if it can have one.
+    pub fn top_rows(&self, query: &str, limit: &str, catalog: &Catalog) -> Option<TopRows> {
+        let Form::Sql(sql) = &self.key.form else { return None };
+        let origin = self.key.origin?;
+        let table = catalog.relation_by_oid(origin.table_oid)?;
+        let column = table.columns.iter().find(|it| it.number == origin.column_number)?;
+        if column.not_null != self.key.not_null {
+            // It comes from an outer join or a subquery, whose rows the index does not order.
+            return None;
+        }
+        let starts_with_nulls = self.direction.nulls_first && !self.key.not_null;
+        let word = if self.has_where { "AND" } else { "WHERE" };
+        let head = format!("{} {word}", query.strip_suffix(&self.clause)?);
+        let key =
+            SortKey { sql, table, column, descends: self.direction.descending, starts_with_nulls };
+        TopRows::new(&head, &self.clause, limit, &key)
     }
 }
 

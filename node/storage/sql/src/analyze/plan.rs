@@ -8,7 +8,7 @@ use sqlparser::ast::{self, Query, SetExpr};
 use super::Analyzer;
 use super::expression::Lifted;
 use super::query::QueryColumn;
-use crate::executor::GenericPlan;
+use crate::executor::{GenericPlan, TopRows};
 use crate::parse::Extras;
 use crate::result::ResultColumn;
 use crate::{Catalog, Context, PgType, Relation, RelationKind, SqlError, SqlState, TypeUse};
@@ -55,6 +55,7 @@ pub(crate) struct Plan {
     pub likes: BTreeSet<(String, String)>,
     /// Must be reset when `sql` changes.
     pub generic: Arc<GenericPlan>,
+    pub top_rows: Option<Arc<TopRows>>,
 }
 
 /// A literal that was taken out, as a value of a type.
@@ -99,6 +100,7 @@ pub(crate) fn plan(
                     columns: result_columns(&text.columns),
                     sql: text.sql,
                     tag: Tag::Select,
+                    top_rows: analyzer.top_rows.map(Arc::new),
                     target: None,
                     keys: KeyValues::default(),
                     notes_rows: false,
@@ -118,6 +120,7 @@ pub(crate) fn plan(
         columns: result_columns(&change.returning),
         sql: analyzer.snapshots.with_clause(with) + &change.sql,
         tag: change.tag,
+        top_rows: None,
         target: Some(change.target),
         keys: change.keys,
         notes_rows: change.notes_rows,

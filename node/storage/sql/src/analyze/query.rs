@@ -132,6 +132,7 @@ impl Analyzer<'_> {
             })
             .collect();
         let is_select = matches!(body, Body::Select(_));
+        let sorting = if let Body::Select(select) = &body { select.sorting.clone() } else { None };
         let outputs = body.columns().to_vec();
         let mut sql = self.body_text(body, &types, why)?;
         if !is_select && !order_by.is_empty() {
@@ -139,7 +140,9 @@ impl Analyzer<'_> {
             sql.push_str(&format!(" ORDER BY {order}"));
         }
         let limit = self.limit(query, parent)?;
-        Ok(QueryText { sql: format!("{with}{sql}{limit}"), columns })
+        let sql = with + &sql;
+        self.top_rows = sorting.and_then(|it| it.top_rows(&sql, &limit, self.catalog));
+        Ok(QueryText { sql: sql + &limit, columns })
     }
 
     pub(super) fn settled_type(&self, expression: &Expression) -> TypeUse {

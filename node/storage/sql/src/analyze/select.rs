@@ -9,7 +9,7 @@ use super::Analyzer;
 use super::calls::{contains_aggregate, contains_window};
 use super::casts::Conversion;
 use super::expression::{Expression, collated};
-use super::ordering::{check_groupable, check_sortable, ordinal};
+use super::ordering::{Sorting, check_groupable, check_sortable, ordinal};
 use super::scope::{Grouping, Place, Relations, Scope, VisibleColumn, folded, name_parts};
 use super::table_functions::set_returning;
 use crate::{PgType, SqlError, SqlState, TypeUse};
@@ -35,6 +35,7 @@ pub(crate) struct SelectText {
     pub order: Vec<String>,
     /// DISTINCT ON: the keys, by which only the first row is kept.
     pub distinct_on: Vec<String>,
+    pub sorting: Option<Box<Sorting>>,
 }
 
 impl Analyzer<'_> {
@@ -100,6 +101,20 @@ impl Analyzer<'_> {
             }
         }
         text.order = self.select_order(order_by, &text, scope.at(Place::OrderBy))?;
+        if let Some(first) = order_by.first()
+            && matches!(
+                first.expr,
+                Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_)
+            )
+            && grouping.is_none()
+        {
+            text.sorting = Some(Box::new(Sorting {
+                key: self.output_expression(&first.expr, &text.columns, "ORDER BY", scope)?,
+                direction: super::ordering::Direction::of(&first.options)?,
+                clause: format!(" ORDER BY {}", text.order.join(", ")),
+                has_where: select.selection.is_some(),
+            }));
+        }
         Ok(text)
     }
 

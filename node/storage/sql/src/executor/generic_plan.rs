@@ -18,8 +18,6 @@ const FIRST_CUSTOM: u32 = 20;
 const LATER_CUSTOM: u32 = 1_000;
 /// So many custom plans in a row must equal the generic one.
 const COMPARISONS: u32 = 5;
-/// An execution with more instructions may have had the wrong plan, and can afford its own.
-const MAX_GENERIC_STEPS: u32 = 20_000;
 
 /// The state of one statement on one connection.
 #[derive(Debug)]
@@ -40,20 +38,20 @@ impl GenericPlan {
         if self.custom_left.load(Relaxed) == 0 { self.generic(sql) } else { sql }
     }
 
-    /// Records an execution, also an interrupted one: its retry then gets a custom plan.
+    /// Records an execution.
     pub(super) fn record(
         &self,
         connection: &Connection,
         executed: &Statement<'_>,
         sql: &str,
         values: &[Value],
+        was_slow: bool,
     ) {
-        let count = |status| executed.reset_status(status).cast_unsigned();
         let plan = |sql| plan_lines(connection, sql, values).ok();
         let is_same = || plan(sql).is_some_and(|custom| Some(custom) == plan(self.generic(sql)));
         let left = match self.custom_left.load(Relaxed) {
-            0 if count(StatementStatus::VmStep) > MAX_GENERIC_STEPS => LATER_CUSTOM,
-            left if left == 0 || count(StatementStatus::RePrepare) == 0 => return,
+            0 if was_slow => LATER_CUSTOM,
+            left if left == 0 || executed.reset_status(StatementStatus::RePrepare) == 0 => return,
             left if left > COMPARISONS || is_same() => left - 1,
             _ => LATER_CUSTOM,
         };

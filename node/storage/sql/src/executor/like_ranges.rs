@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use rusqlite::types::Value;
 
 use super::generic_plan::replace_unquoted;
-use super::run::bind;
+use super::run::scalar;
 use crate::analyze::Plan;
 
 /// SQLite's limit.
@@ -22,7 +22,8 @@ pub(super) fn with_ranges(
     let mut result = None;
     for (value, pattern) in plan.likes.iter().take(MAX_PARAMETERS.saturating_sub(values.len()) / 2)
     {
-        let Some(range) = evaluate(connection, pattern, values).and_then(|it| range(&it)) else {
+        let Some(range) = scalar::<String>(connection, pattern, values).and_then(|it| range(&it))
+        else {
             continue;
         };
         let (sql, values) = result.get_or_insert_with(|| (plan.sql.clone(), values.to_vec()));
@@ -32,13 +33,6 @@ pub(super) fn with_ranges(
         *sql = replace_unquoted(sql, &like, &bounded);
     }
     result
-}
-
-/// An error is left to the statement itself, which may never evaluate the pattern.
-fn evaluate(connection: &Connection, pattern: &str, values: &[Value]) -> Option<String> {
-    let mut statement = connection.prepare_cached(&format!("SELECT {pattern}")).ok()?;
-    bind(&mut statement, values).ok()?;
-    statement.raw_query().next().ok()??.get(0).ok()
 }
 
 /// The pattern's fixed prefix, and a string above all that start with it.

@@ -177,6 +177,8 @@ pub(super) fn translated(
         return Err(SqlError::new(SqlState::INTERNAL, "the statement has no plan"));
     };
     let mut plan = analyze::plan(ast, statement.extras(), parameter_types, catalog, context)?;
+    plan.top_rows
+        .take_if(|_| matches!(catalog.regex_indexes, super::RegexIndexes::Outdated { .. }));
     plan.sql = catalog.regex_indexes.bypass_outdated(plan.sql);
     Ok(Arc::new(plan))
 }

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
-use rusqlite::types::{Value, ValueRef};
-use rusqlite::{Connection, Row, Statement};
+use rusqlite::types::{FromSql, Value, ValueRef};
+use rusqlite::{Connection, ErrorCode, Row, Statement, StatementStatus};
 
 use super::like_ranges::with_ranges;
 use super::{Executor, errors, explain_column};
@@ -16,6 +16,8 @@ use crate::{Catalog, Context, SqlError, SqlState, TypeUse, system};
 
 /// The buffer for a row is kept from one statement to the next up to this size.
 const BUFFER_KEPT: usize = 1 << 20;
+/// An execution with more instructions may have had the wrong plan, and can afford more planning.
+const SLOW_STEPS: u32 = 20_000;
 
 impl Executor {
     pub(super) fn run(
@@ -27,17 +29,27 @@ impl Executor {
         sink: &mut dyn RowSink,
     ) -> Result<Complete, SqlError> {
         let ranged = with_ranges(&self.connection, plan, values);
-        let (sql, bound) = match &ranged {
-            Some((sql, values)) => (sql.as_str(), values.as_slice()),
-            None => (plan.generic.choose(&plan.sql), values),
+        let restricted = plan.top_rows.as_ref().and_then(|it| it.choose(&self.connection, values));
+        let (sql, bound) = match (restricted, &ranged) {
+            (Some(sql), _) => (sql, values),
+            (None, Some((sql, values))) => (sql.as_str(), values.as_slice()),
+            (None, None) => (plan.generic.choose(&plan.sql), values),
         };
         let mut buffer = std::mem::take(&mut self.buffer);
         let prepared = self.connection.prepare_cached(sql).map_err(Failure::from);
         let result = prepared.and_then(|mut statement| {
             bind(&mut statement, bound)?;
             let result = self.step(plan, &mut statement, &mut buffer, formats, context, sink);
-            if ranged.is_none() {
-                plan.generic.record(&self.connection, &statement, &plan.sql, values);
+            // A long read is interrupted and restarted, so even the first one gets the better plan.
+            let was_slow = statement.reset_status(StatementStatus::VmStep).cast_unsigned()
+                > SLOW_STEPS
+                || matches!(&result, Err(Failure::Sqlite(error))
+                    if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted));
+            if let (None, Some(top_rows)) = (restricted, &plan.top_rows) {
+                top_rows.record(&self.connection, sql, bound, was_slow);
+            }
+            if restricted.is_none() && ranged.is_none() {
+                plan.generic.record(&self.connection, &statement, &plan.sql, values, was_slow);
             }
             result
         });
@@ -144,6 +156,17 @@ pub(super) fn plan_lines(
         lines.push(format!("{:indent$}{arrow}{step}", ""));
     }
     Ok(lines)
+}
+
+/// Selects a value that decides a plan. An error is left to the statement itself.
+pub(super) fn scalar<T: FromSql>(
+    connection: &Connection,
+    sql: &str,
+    values: &[Value],
+) -> Option<T> {
+    let mut statement = connection.prepare_cached(&format!("SELECT {sql}")).ok()?;
+    bind(&mut statement, values).ok()?;
+    statement.raw_query().next().ok()??.get(0).ok()
 }
 
 /// Why a statement failed.

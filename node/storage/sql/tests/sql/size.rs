@@ -36,11 +36,16 @@ fn execute(session: &mut Session, text: &str, values: &[&str]) {
         .unwrap();
 }
 
-fn steps(session: &mut Session, text: &str, values: &[&str]) -> u64 {
+fn count_steps(session: &mut Session) -> Arc<AtomicU64> {
     let count = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&count);
     let step = move || counter.fetch_add(1, Relaxed) == u64::MAX;
     session.executor.connection_mut().progress_handler(1, Some(step)).unwrap();
+    count
+}
+
+fn steps(session: &mut Session, text: &str, values: &[&str]) -> u64 {
+    let count = count_steps(session);
     execute(session, text, values);
     count.load(Relaxed)
 }
@@ -173,5 +178,31 @@ fn adding_and_dropping_columns_writes_no_rows() {
         assert!(
             !value::<String>(&session, "SELECT body FROM _rung_relations").contains("row_format")
         );
+    }
+}
+
+#[test]
+fn a_limit_ends_the_scan_of_a_query_that_has_sorted_many_rows() {
+    let mut session = shop();
+    run(&mut session, "ANALYZE");
+    let count = count_steps(&mut session);
+    let join = "FROM users u JOIN orders o ON u.id = o.user_id WHERE u.name LIKE '%1%'";
+    for (columns, rest, ends_early) in [
+        ("o.id", "ORDER BY o.created_at DESC LIMIT 5", true),
+        ("o.total, o.id", "ORDER BY 1, 2 LIMIT 3 OFFSET 2", true),
+        ("o.id", "ORDER BY o.shipped_at LIMIT 5", true),
+        ("o.id", "AND o.shipped_at IS NOT NULL ORDER BY o.shipped_at DESC LIMIT 5", true),
+        // The start of the index has only some of the result, or none of it.
+        ("o.id", "AND o.id + 0 NOT BETWEEN 11 AND 900 ORDER BY o.created_at LIMIT 5", false),
+        ("o.id", "ORDER BY o.status DESC, o.id LIMIT 5", false),
+        ("o.id", "ORDER BY o.shipped_at DESC, o.id LIMIT 5", false),
+        ("o.id, count(*) OVER ()", "ORDER BY o.created_at LIMIT 5", false),
+    ] {
+        let query = format!("SELECT {columns} {join} {rest}");
+        let sorted = session.answer(&query);
+        assert!(sorted.len() >= 5, "{sorted:?}");
+        count.store(0, Relaxed);
+        assert_eq!(session.answer(&query), sorted, "{query}");
+        assert!(!ends_early || count.load(Relaxed) < ROWS, "{query}: {count:?}");
     }
 }
