@@ -34,12 +34,12 @@ pub enum MirrorError {
     #[error("the changes of the table {0} cannot be tracked, because of its column types or names")]
     Unsupported(String),
     #[error(transparent)]
-    Script(Box<ScriptError>),
+    Script(ScriptError),
 }
 
 impl<E: Into<ScriptError>> From<E> for MirrorError {
     fn from(error: E) -> Self {
-        Self::Script(Box::new(error.into()))
+        Self::Script(error.into())
     }
 }
 

@@ -14,11 +14,17 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum ScriptError {
     #[error("{0}")]
-    Sql(#[from] SqlError),
+    Sql(Box<SqlError>),
     #[error("{0}")]
     Sqlite(#[from] rusqlite::Error),
     #[error("the script cannot be written: {0}")]
     Write(#[from] io::Error),
+}
+
+impl From<SqlError> for ScriptError {
+    fn from(error: SqlError) -> Self {
+        Self::Sql(Box::new(error))
+    }
 }
 
 pub(crate) const HEAD: &str = "SET client_encoding = 'UTF8';

@@ -10,8 +10,9 @@ const SCHEMA: &str = "
     CREATE TABLE numbered (v int UNIQUE, k int PRIMARY KEY, n serial);
     CREATE TABLE keyed (v int, k int REFERENCES numbered ON DELETE CASCADE ON UPDATE CASCADE,
         t text DEFAULT '', PRIMARY KEY (t, k));
-    CREATE TABLE hidden (v int, twice int GENERATED ALWAYS AS (v * 2) STORED, t text,
+    CREATE TABLE hidden (gone int, v int, twice int GENERATED ALWAYS AS (v * 2) STORED, t text,
         k numeric PRIMARY KEY);
+    INSERT INTO hidden (k) VALUES (1); ALTER TABLE hidden DROP gone, ADD late int DEFAULT 7;
     CREATE TABLE floating (v int, k float8 PRIMARY KEY);
     CREATE TABLE keyless (v int, k int REFERENCES numbered ON DELETE SET NULL, _rowid_ int)";
 const TABLES: [&str; 5] = ["numbered", "keyed", "hidden", "floating", "keyless"];
@@ -38,6 +39,7 @@ fn execute(executor: &mut Executor, text: &str) -> Result<(), SqlError> {
 fn source() -> Executor {
     let mut source = Executor::new(Connection::open_in_memory().unwrap()).unwrap();
     source.install().unwrap();
+    source.set_hides_columns(true);
     execute(&mut source, SCHEMA).unwrap();
     // These are compiled before the hook exists.
     TABLES.iter().for_each(|it| execute(&mut source, &format!("DELETE FROM {it}")).unwrap());
@@ -74,7 +76,7 @@ proptest! {
     ) {
         let (mut source, file) = (source(), tempfile::NamedTempFile::new().unwrap());
         let tracker = source.track_changes().unwrap();
-        source.connection().backup("main", file.path(), None).unwrap();
+        source.connection().backup("main", file.path(), None::<fn(_)>).unwrap();
         let mut mirror = Mirror::open(file.path(), Arc::clone(&tracker)).unwrap();
         for round in rounds {
             for statement in round {

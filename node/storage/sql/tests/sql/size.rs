@@ -194,6 +194,7 @@ fn a_limit_ends_the_scan_of_a_query_that_has_sorted_many_rows() {
         ("o.id", "AND o.shipped_at IS NOT NULL ORDER BY o.shipped_at DESC LIMIT 5", true),
         // The start of the index has only some of the result, or none of it.
         ("o.id", "AND o.id + 0 NOT BETWEEN 11 AND 900 ORDER BY o.created_at LIMIT 5", false),
+        ("o.id", "AND o.id + 0 > 900 OR o.id + 0 = 800 ORDER BY o.created_at LIMIT 5", false),
         ("o.id", "ORDER BY o.status DESC, o.id LIMIT 5", false),
         ("o.id", "ORDER BY o.shipped_at DESC, o.id LIMIT 5", false),
         ("o.id, count(*) OVER ()", "ORDER BY o.created_at LIMIT 5", false),
