@@ -27,7 +27,8 @@ const FIRST: &str = "84f727e";
 pub const SECOND: &str = "a995d0c";
 const THIRD: &str = "d8a6cfd";
 const FOURTH: &str = "80ff9a4";
-const LATEST: &str = "57c453e";
+const FIFTH: &str = "57c453e";
+const LATEST: &str = "836f876";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -56,7 +57,7 @@ pub fn programs(released: &Path, to: &Path) {
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, THIRD, FOURTH, LATEST].into_iter().for_each(open_data_of);
+    [FIRST, SECOND, THIRD, FOURTH, FIFTH, LATEST].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
@@ -262,18 +263,18 @@ fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
 #[test]
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh"]
 fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
-    upgrade_with_every_store(1);
+    upgrade_with_every_store(LATEST, 1);
 }
 
 #[test]
 #[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn a_held_upgrade_is_undone_and_repeated_with_every_store_in_use() {
-    upgrade_with_every_store(3);
+    upgrade_with_every_store(FIFTH, 3);
 }
 
 /// The rounds alternate between the new and the released programs.
-fn upgrade_with_every_store(rounds: usize) {
-    let Some(released) = released(LATEST) else { return };
+fn upgrade_with_every_store(commit: &str, rounds: usize) {
+    let Some(released) = released(commit) else { return };
     let (mut cluster, old) = start_released(&released);
     let web = "[db]\nengine = \"postgres\"\n[cache]\n[queue]\n[redis]\n[files]";
     cluster.deploy_hello(&Hello { instances: 3, web, ..Hello::default() });
