@@ -86,6 +86,7 @@ fn indexed_statements_scan_no_table() {
         Authorization::Allow
     };
     session.executor.connection_mut().authorizer(Some(authorize)).unwrap();
+    let steps = count_steps(&mut session);
     let mut is_planned = |text, value| {
         compiled.store(0, Relaxed);
         execute(&mut session, text, &[value]);
@@ -95,8 +96,11 @@ fn indexed_statements_scan_no_table() {
         assert!((0..100).filter(|_| is_planned(text, value)).count() < 30, "{text}");
     }
     // After one expensive execution, the value counts again.
-    assert!(!is_planned(NEWEST, "paid"));
-    assert!(is_planned(NEWEST, "paid"));
+    for scans in [true, false] {
+        steps.store(0, Relaxed);
+        execute(&mut session, NEWEST, &["paid"]);
+        assert_eq!(steps.load(Relaxed) > ROWS, scans);
+    }
 }
 
 #[test]
