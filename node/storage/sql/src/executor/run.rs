@@ -45,7 +45,10 @@ impl Executor {
                 > SLOW_STEPS
                 || matches!(&result, Err(Failure::Sqlite(error))
                     if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted));
-            if let (None, Some(top_rows)) = (restricted, &plan.top_rows) {
+            // After a slow generic plan, a custom one is the cheaper remedy.
+            if let (None, Some(top_rows)) = (restricted, &plan.top_rows)
+                && (ranged.is_some() || sql == plan.sql)
+            {
                 top_rows.record(&self.connection, sql, bound, was_slow);
             }
             if restricted.is_none() && ranged.is_none() {
