@@ -48,7 +48,6 @@ AFTER = {
     "rungd ": [f"until ctl db url photos && {SQL} 'SELECT 1'; do sleep 1; done"],
     "ctl app rm photos": ["test \"$(ctl app ls -o name)\" = shop"],
 }
-del quick_start.DIALOGS["psql "]
 quick_start.DIALOGS |= {
     "-- bash": [(r"\$ ", "exit\n")],
     "--ca rung-ca.crt": [("SSL connection.*photos=>", "\\q\n")],
