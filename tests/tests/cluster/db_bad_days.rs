@@ -133,8 +133,8 @@ fn damaged_copy_is_made_anew(damage: impl Fn(&mut Vec<u8>)) {
     busy.cluster.restart(&node);
     eventually("the node says that its copy is damaged", SOON, || {
         let log = fs::read_to_string(busy.cluster.log(&node)).unwrap_or_default();
-        // Whether SQLite cannot read it, or the next change of a page does not fit.
-        log.contains("damaged") || log.contains("differs from the primary")
+        // SQLite, the next change of a page, or a checksum may detect it first.
+        ["damaged", "differs from the primary", "wrong checksum"].iter().any(|it| log.contains(it))
     });
     busy.go_on();
     busy.wait_serving(2);
