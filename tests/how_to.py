@@ -18,6 +18,7 @@ NEW_RELEASE = "date +%N >examples/notes-python/version && ctl deploy examples/no
 # Values that a reader replaces too, as regular expressions.
 PLACEHOLDERS = {
     "/var/backups|/mnt/archive": "$PWD",
+    "4711": "$session",
     "2026-11-29T12:00:00Z": "$target",
     r"^/\* cache .*": rf"{SQL} '\g<0>'",
     "^rungd --data d1 (.*)": r"rungd --data $RUNG_DATA \1 >>$RUNG_DATA/rungd.log 2>&1 & echo $! >$pid",
@@ -37,11 +38,16 @@ BEFORE = {
     "ctl db shell shop -- ": ["ctl db shell shop -- -c 'CREATE TABLE orders (id int)'"],
     "ctl deploy .": ["cd $RUNG_DATA/../build/photos"],
     "rungd ": ["pid=$RUNG_DATA/rungd.pid && kill $(cat $pid) && flock $RUNG_DATA/lock true"],
+    "ctl db terminate": [
+        "exec 7> >(PGAPPNAME=forgotten psql -q \"$(ctl db url photos)\") && echo 'BEGIN; INSERT INTO orders DEFAULT VALUES;' >&7",
+        "until session=$(ctl db top -o json | jq -e '.sessions[]? | select(.application == \"forgotten\").pid'); do sleep 1; done",
+    ],
     "ctl db rm reports": ["ctl db create reports"],
 }
 AFTER = {
     "ctl db restore photos /": [f"{SQL} 'SELECT total FROM orders' | grep -x 1"],
     "psql -v": ["psql \"$(ctl db url photos2)\" -Atc 'SELECT total FROM orders' | grep -x 2"],
+    "ctl db terminate": ["exec 7>&-"],
     "ctl env ls": ["test \"$(ctl env ls notes -o name)\" = KEY"],
     "ctl deploy --env-file": ["cd ../.."],
     "ctl run shop -- python manage.py dumpdata": ["grep -q '\"admin\"' dump.json"],
