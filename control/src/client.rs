@@ -21,7 +21,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use rung_proto::api::BundleStored;
+use rung_api::BundleStored;
 use rung_proto::format::{FORMAT, FORMAT_HEADER};
 use rung_proto::{Code, Failure};
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rung_proto::api::Status;
+use rung_api::Status;
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;

@@ -48,8 +48,8 @@ mod upgrade;
 use std::time::Duration;
 
 use clap::CommandFactory;
+use rung_api::{Change, Operation};
 use rung_proto::OperationId;
-use rung_proto::api::{Change, Operation};
 
 use crate::args::{Arguments, Command, OpCommand};
 use crate::client::Client;

@@ -80,7 +80,7 @@ fn repair(document: &mut Value, path: &[&Segment], error: &str, omits: bool) -> 
 mod tests {
     use std::collections::BTreeMap;
 
-    use rung_proto::api::{Finding, OperationState};
+    use rung_api::{Finding, OperationState};
     use rung_proto::{Code, Failure, Role};
 
     use super::*;

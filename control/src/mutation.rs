@@ -1,7 +1,7 @@
 //! Changes: sends one, streams the operation that it became, and tells how far
 //! it was seen to come.
 
-use rung_proto::api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState};
 use rung_proto::{Code, Failure, OperationId};
 
 use crate::args::ChangeOptions;

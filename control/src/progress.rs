@@ -1,6 +1,6 @@
 //! The steps of an operation as lines: each one once, when it changes.
 
-use rung_proto::api::{Step, StepState};
+use rung_api::{Step, StepState};
 
 use crate::render::operation::step_word;
 use crate::render::text::clean;
@@ -51,8 +51,8 @@ fn line(state: StepState, name: &str, note: &str, style: Style) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rung_api::{Operation, OperationState};
     use rung_proto::OperationId;
-    use rung_proto::api::{Operation, OperationState};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::Method;
-use rung_proto::api::{ChangeAnswer, ChangeRequest};
+use rung_api::{ChangeAnswer, ChangeRequest};
 use rung_proto::{Code, Failure};
 
 use crate::client::Client;

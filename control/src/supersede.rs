@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{
-    Change, ChangeAnswer, ChangeRequest, Operation, OperationState, Status, StepState,
-};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState, Status, StepState};
 use rung_proto::{Code, Failure, OperationId};
 
 use crate::args::ChangeOptions;

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rung_proto::api::OperatorToken;
+use rung_api::OperatorToken;
 use rung_proto::{Code, Failure};
 
 use crate::client::{Client, Endpoint, parse_token};

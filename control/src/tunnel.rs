@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use rung_proto::api::TUNNEL_PROTOCOL;
+use rung_api::TUNNEL_PROTOCOL;
 use rung_proto::{Code, Failure, Role};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};

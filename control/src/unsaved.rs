@@ -1,8 +1,8 @@
 //! Protects the files that an app has written outside its volume and shared directories.
 
+use rung_api::soft::UnsavedFiles;
+use rung_api::{ChangeAnswer, ChangeRequest, Finding};
 use rung_bundle::Manifest;
-use rung_proto::api::{ChangeAnswer, ChangeRequest, Finding};
-use rung_proto::soft::UnsavedFiles;
 use rung_proto::{Code, Failure};
 
 use crate::args::UnsavedOptions;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{Operation, Step, StepState};
+use rung_api::{Operation, Step, StepState};
 use rung_proto::{Code, Failure, OperationId};
 use tokio::sync::watch;
 

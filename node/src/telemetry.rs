@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rung_admin::Backend;
 use rung_admin::prometheus::counter;
+use rung_api::{Finding, Operation, OperationState, Severity};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_host::tasks::endless;
@@ -13,7 +14,6 @@ use rung_host::{Host, Node, NodeBackend, NodeRole};
 use rung_lb::{RequestSpan, Tracer};
 use rung_otlp::{Config, Exporter, Sampler, Span, SpanKind, SpanName, Value};
 use rung_proto::Role;
-use rung_proto::api::{Finding, Operation, OperationState, Severity};
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 use tokio::time::{MissedTickBehavior, timeout};
 use tracing::Subscriber;
@@ -227,7 +227,7 @@ impl Tracer for RequestTracer {
             ("http.request.method", method.unwrap_or("_OTHER")),
             ("url.scheme", if request.is_https { "https" } else { "http" }),
             ("url.path", request.path),
-            ("server.address", rung_proto::api::without_port(request.host)),
+            ("server.address", rung_api::without_port(request.host)),
             ("client.address", &client),
             ("user_agent.original", request.user_agent),
             ("rung.app", request.app),

@@ -14,7 +14,7 @@ use crate::database::serves;
 use crate::namespaces::Cut;
 use crate::process::signal;
 use crate::small_disk::SmallDisk;
-use rung_proto::api::{DatabaseShard, Shards};
+use rung_api::{DatabaseShard, Shards};
 
 use crate::workload::{self, Doors, Mix, Workload, make_tables, read_rows};
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use rung_proto::api::{CacheUrl, DatabaseUrl};
+use rung_api::{CacheUrl, DatabaseUrl};
 
 use crate::cluster::{Cluster, SOON};
 use crate::process::{Run, run};

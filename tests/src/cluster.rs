@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use rung_proto::api::{
+use rung_api::soft::InstanceState;
+use rung_api::{
     App, ControlRole, Finding, Instance, Node, NodeState, OperationState, Severity, Status,
 };
-use rung_proto::soft::InstanceState;
 use tempfile::TempDir;
 
 use crate::app::link_or_copy;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{DatabaseReplica, DatabaseShard, DatabaseUrl, Status};
+use rung_api::{DatabaseReplica, DatabaseShard, DatabaseUrl, Status};
 
 use crate::cluster::{Cluster, SOON};
 use crate::process::run;

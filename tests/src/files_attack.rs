@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fmt, fs};
 
-use rung_proto::api::{BucketInfo, DatabaseShard};
+use rung_api::{BucketInfo, DatabaseShard};
 
 use self::bodies::blob_files;
 use self::clients::{Client, Recorder};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use rung_api::OperatorRole;
 use rung_proto::Digest;
-use rung_proto::api::OperatorRole;
 
 use super::ChangeOptions;
 use crate::render::time::parse_duration;

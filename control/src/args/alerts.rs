@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use rung_proto::api::{AlertRule, MailTls, Threshold};
+use rung_api::{AlertRule, MailTls, Threshold};
 
 use super::ChangeOptions;
 use crate::render::time::parse_duration;

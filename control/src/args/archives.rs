@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rung_proto::api::ArchiveMoment;
+use rung_api::ArchiveMoment;
 
 use super::ChangeOptions;
 use crate::render::time::{parse_duration, parse_time};

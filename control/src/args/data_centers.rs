@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
+use rung_api::Coordinates;
 use rung_proto::Prefix;
-use rung_proto::api::Coordinates;
 
 use super::ChangeOptions;
 use crate::render::time::parse_duration;

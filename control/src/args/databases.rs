@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use rung_proto::api::{ArchiveMoment, Engine, Locale};
+use rung_api::{ArchiveMoment, Engine, Locale};
 
 use super::archives::parse_moment;
 use super::{

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use rung_proto::api::TsigAlgorithm;
+use rung_api::TsigAlgorithm;
 
 use super::ChangeOptions;
 

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use http::Method;
 use http_body_util::BodyExt;
-use rung_proto::api::RestoreReport;
+use rung_api::RestoreReport;
 use rung_proto::{Code, Failure};
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
-use rung_proto::api::OperatorToken;
+use rung_api::OperatorToken;
 use rung_proto::{Code, Digest, Failure};
 use rustix::net::sockopt;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

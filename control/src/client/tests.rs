@@ -6,7 +6,7 @@ mod fake_remote;
 
 use clap::Parser;
 use rung_admin::Limits;
-use rung_proto::api::{Login, OperatorRole, OperatorToken};
+use rung_api::{Login, OperatorRole, OperatorToken};
 use rung_proto::{Digest, Role};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

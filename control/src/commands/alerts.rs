@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::Method;
-use rung_proto::api::{
+use rung_api::{
     AlertChange, AlertEndpoint, AlertMatcher, Alerts, Change, MailEndpoint, MailLogin, MailTls,
     ReceiverTest,
 };

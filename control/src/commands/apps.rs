@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::{App, AppMetric, Change, EnvName, Login, OperatorRole, Status};
 use rung_bundle::build::is_public_variable;
-use rung_proto::api::{App, AppMetric, Change, EnvName, Login, OperatorRole, Status};
 use rung_proto::{Code, Failure};
 
 use crate::args::{AppCommand, BlockArguments, ChangeOptions, EnvCommand};

@@ -5,9 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{
-    ArchiveContent, ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Status,
-};
+use rung_api::{ArchiveContent, ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Status};
 use rung_proto::{Code, Failure, Role};
 use tokio::time::sleep;
 

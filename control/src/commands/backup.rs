@@ -4,7 +4,7 @@ mod setup;
 
 use std::time::Duration;
 
-use rung_proto::api::{BackupChange, BackupProgress, BackupStatus, Change, ChangeAnswer};
+use rung_api::{BackupChange, BackupProgress, BackupStatus, Change, ChangeAnswer};
 use rung_proto::{Code, Failure};
 use tokio::time::{Instant, sleep};
 

@@ -1,8 +1,6 @@
 //! What apps have in their cache.
 
-use rung_proto::api::{
-    CacheEntry, CacheKey, CacheOverview, CacheTop, CacheUrl, CacheValue, Change,
-};
+use rung_api::{CacheEntry, CacheKey, CacheOverview, CacheTop, CacheUrl, CacheValue, Change};
 use rung_proto::{Code, Failure};
 
 use crate::args::CacheCommand;

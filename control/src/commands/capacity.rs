@@ -1,6 +1,6 @@
 //! `ctl capacity`.
 
-use rung_proto::api::TierCapacity;
+use rung_api::TierCapacity;
 
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};

@@ -1,6 +1,6 @@
 //! What edges keep.
 
-use rung_proto::api::{CdnStored, Change, Purge};
+use rung_api::{CdnStored, Change, Purge};
 use rung_proto::{Code, Failure};
 
 use crate::args::CdnCommand;

@@ -4,11 +4,11 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use http::Method;
-use rung_certificate::{CertificateError, Material};
-use rung_proto::api::{
+use rung_api::{
     CertificateAuthority, CertificateChange, CertificateFiles, Certificates, Change,
     ExternalAccount, IssuedCertificate,
 };
+use rung_certificate::{CertificateError, Material};
 use rung_proto::{Code, Failure};
 
 use crate::args::CertCommand;

@@ -7,7 +7,7 @@ mod terminal;
 use std::pin::pin;
 use std::time::Duration;
 
-use rung_proto::api::{Change, ChangeAnswer, Operation};
+use rung_api::{Change, ChangeAnswer, Operation};
 use rung_proto::run::{RunOutcome, RunResult};
 use rung_proto::{Code, Failure, OperationId};
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -1,6 +1,6 @@
 //! `ctl cron`.
 
-use rung_proto::api::{Change, CronJob, Status};
+use rung_api::{Change, CronJob, Status};
 
 use super::apps;
 use crate::args::CronCommand;

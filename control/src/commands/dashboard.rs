@@ -12,7 +12,7 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rung_proto::api::Status;
+use rung_api::Status;
 use rung_proto::{Code, Failure};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use http::Method;
-use rung_proto::api::{
+use rung_api::{
     CanLose, Change, ChaosDone, DcLocation, Fault, FaultRequest, Node, NodeState, Status,
 };
 use rung_proto::{Code, Failure, Prefix, Role};
@@ -129,7 +129,7 @@ fn describe(name: &str, status: &Status, breaks: Vec<String>) -> DataCenter {
     let is_here = |node: &str| nodes.iter().any(|other| other.name == node);
     let shards = status.db.iter().filter(|it| it.primary.as_deref().is_some_and(is_here));
     let web = status.apps.iter().flat_map(|app| &app.web.instances);
-    let healthy = web.filter(|it| it.state == rung_proto::soft::InstanceState::Healthy);
+    let healthy = web.filter(|it| it.state == rung_api::soft::InstanceState::Healthy);
     let at_home = status.apps.iter().filter(|app| app.home.as_deref() == Some(name));
     let round_trips = status.cluster.round_trips.iter().filter_map(|it| {
         let (one, other) = &it.between;

@@ -8,7 +8,7 @@ mod upgrade;
 
 use std::path::{Path, PathBuf};
 
-use rung_proto::api::{
+use rung_api::{
     ArchiveMoment, ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseTop,
     DatabaseUrl, Engine, RestoreReport, Status, TerminateRequest,
 };

@@ -1,6 +1,6 @@
 //! New generations of databases, and what is left of the old ones.
 
-use rung_proto::api::{Change, Tail, TailPage, TailReplayed, TailRequest};
+use rung_api::{Change, Tail, TailPage, TailReplayed, TailRequest};
 
 use crate::args::{ConsentOptions, RecoverOptions, TailCommand};
 use crate::client::Client;
@@ -11,8 +11,8 @@ use crate::render::time;
 use crate::wire::encode;
 
 impl ConsentOptions {
-    pub fn consent(self) -> rung_proto::api::Consent {
-        rung_proto::api::Consent { data_loss: self.accept_data_loss, fenced: self.confirm_fenced }
+    pub fn consent(self) -> rung_api::Consent {
+        rung_api::Consent { data_loss: self.accept_data_loss, fenced: self.confirm_fenced }
     }
 }
 

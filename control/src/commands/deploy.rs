@@ -10,8 +10,8 @@ use std::fs::File;
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
+use rung_api::{Change, ReleaseSource};
 use rung_bundle::{Build, Limits, Packed};
-use rung_proto::api::{Change, ReleaseSource};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::{SecureRandom, SystemRandom};
+use rung_api::EnvName;
 use rung_bundle::Manifest;
-use rung_proto::api::EnvName;
 use rung_proto::{Code, Failure};
 
 use crate::client::Client;

@@ -4,7 +4,7 @@ mod check;
 mod import;
 
 use http::Method;
-use rung_proto::api::{Change, DnsChange, DnsRead, DnsText, DnsZone};
+use rung_api::{Change, DnsChange, DnsRead, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
 use crate::args::DnsCommand;

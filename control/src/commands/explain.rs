@@ -1,6 +1,6 @@
 //! Explains codes, operations, nodes, and the number of an app's processes.
 
-use rung_proto::api::{Event, Node, NodeState, Operation, Scaling, Status};
+use rung_api::{Event, Node, NodeState, Operation, Scaling, Status};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 

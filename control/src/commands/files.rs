@@ -7,7 +7,7 @@ mod location;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rung_proto::api::BucketInfo;
+use rung_api::BucketInfo;
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use rung_api::{Change, GeoDatabase, GeoRouting};
 use rung_bundle::Limits;
 use rung_bundle::writer::Writer;
-use rung_proto::api::{Change, GeoDatabase, GeoRouting};
 use rung_proto::{Code, Failure, Prefix};
 
 use super::deploy::upload;
@@ -177,8 +177,8 @@ pub fn read_networks(path: &Path) -> Result<Vec<Prefix>, Failure> {
 mod tests {
     use std::io::Seek;
 
+    use rung_api::DcLocation;
     use rung_bundle::archive::{Item, visit};
-    use rung_proto::api::DcLocation;
     use rung_test_support::mmdb::{self, Value};
 
     use super::*;

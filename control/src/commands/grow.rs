@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::{
-    Change, ChangeAnswer, ChangeRequest, Shards, Status, TableSpread, TierCapacity,
-};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, Shards, Status, TableSpread, TierCapacity};
 
 use crate::args::ChangeOptions;
 use crate::client::Client;

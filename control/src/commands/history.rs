@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use rung_proto::api::History;
+use rung_api::History;
 
 use crate::args::{HistoryArguments, LogTime};
 use crate::client::Client;

@@ -1,7 +1,7 @@
 //! Looking: status, top, doctor, audit, the dashboard.
 
 use http::Method;
-use rung_proto::api::{AuditEntry, Finding, SessionLink, Severity, Status, Top, TrafficTop};
+use rung_api::{AuditEntry, Finding, SessionLink, Severity, Status, Top, TrafficTop};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use rung_proto::api::{Login, OperatorToken};
+use rung_api::{Login, OperatorToken};
 use rung_proto::{Code, Failure};
 use rustix::termios::{self, LocalModes, OptionalActions};
 use serde::Serialize;

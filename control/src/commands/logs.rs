@@ -1,6 +1,6 @@
 //! `ctl logs`.
 
-use rung_proto::api::{LogGap, LogLine, LogMatch, LogRecord};
+use rung_api::{LogGap, LogLine, LogMatch, LogRecord};
 use rung_proto::format::first_format;
 use rung_proto::{Code, Failure, Role};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{Change, DatabaseUpgrade, Engine, MoveDone, MoveRequest, Operators, Status};
+use rung_api::{Change, DatabaseUpgrade, Engine, MoveDone, MoveRequest, Operators, Status};
 use rung_proto::{Code, Failure};
 
 use super::{archives, databases};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{Change, Rebalance, Status};
+use rung_api::{Change, Rebalance, Status};
 use rung_proto::{Code, Failure, Role};
 
 use crate::args::{Count, NodeCommand, RebalanceSetting, RoleCommand, Scaled};

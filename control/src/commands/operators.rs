@@ -1,6 +1,6 @@
 //! `ctl operator`.
 
-use rung_proto::api::{
+use rung_api::{
     Change, ChangeAnswer, ChangeRequest, Grant, Operator, OperatorChange, OperatorToken, Operators,
     Status,
 };

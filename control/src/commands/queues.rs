@@ -1,6 +1,6 @@
 //! Queues and their jobs.
 
-use rung_proto::api::{
+use rung_api::{
     JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
     ReplayRequest, WaitingJobs,
 };

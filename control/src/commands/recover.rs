@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{Change, ChangeRequest, ClusterRecovered, RecoverRequest, Status};
+use rung_api::{Change, ChangeRequest, ClusterRecovered, RecoverRequest, Status};
 use rung_proto::{Code, Failure};
 
 use super::data_centers::wait_until_judged;

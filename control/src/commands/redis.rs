@@ -1,6 +1,6 @@
 //! `ctl redis`.
 
-use rung_proto::api::{RedisInfo, RedisUrl};
+use rung_api::{RedisInfo, RedisUrl};
 use rung_proto::{Code, Failure};
 
 use crate::args::RedisCommand;

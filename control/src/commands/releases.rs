@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use rung_proto::api::{ReleaseOutcome, ReleaseSummary};
+use rung_api::{ReleaseOutcome, ReleaseSummary};
 
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};

@@ -1,6 +1,6 @@
 //! `ctl backup restore`.
 
-use rung_proto::api::{AppRestoreRequest, ArchiveMoment, BackupStatus, ChangeAnswer};
+use rung_api::{AppRestoreRequest, ArchiveMoment, BackupStatus, ChangeAnswer};
 use rung_proto::{Code, Failure};
 
 use crate::args::RestoreArguments;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{ScrubRequested, ScrubStarted, Status};
-use rung_proto::soft::ScrubStatus;
+use rung_api::soft::ScrubStatus;
+use rung_api::{ScrubRequested, ScrubStarted, Status};
 use rung_proto::{Code, Failure};
 
 use crate::args::Patience;

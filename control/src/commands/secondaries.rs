@@ -4,7 +4,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rung_proto::api::{
+use rung_api::{
     Change, ChangeAnswer, ChangeRequest, DnsZone, Secondary, SecondaryChange, TsigSecret,
 };
 use rung_proto::{Code, Failure};

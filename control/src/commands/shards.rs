@@ -1,7 +1,7 @@
 //! Databases whose rows are spread over shards.
 
 use http::Method;
-use rung_proto::api::{
+use rung_api::{
     Change, ChangeAnswer, ChangeRequest, Engine, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice,
     ShardChange, ShardRehearsal, Shards, Status, TableSpread, TableSpreadRequest,
 };

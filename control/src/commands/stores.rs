@@ -1,6 +1,6 @@
 //! `ctl volume` and `ctl top --stores`.
 
-use rung_proto::api::{Change, StoreInfo};
+use rung_api::{Change, StoreInfo};
 use rung_proto::{Code, Failure};
 
 use crate::args::VolumeCommand;

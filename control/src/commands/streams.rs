@@ -1,6 +1,6 @@
 //! `ctl events`.
 
-use rung_proto::api::Event;
+use rung_api::Event;
 
 use crate::client::Client;
 use crate::output::{Exit, Format, Screen, Trouble};

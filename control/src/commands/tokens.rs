@@ -1,7 +1,7 @@
 //! Join tokens.
 
 use http::Method;
-use rung_proto::api::{Token, TokenCreated, TokenRequest};
+use rung_api::{Token, TokenCreated, TokenRequest};
 
 use crate::args::TokenCommand;
 use crate::client::Client;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{NameAnswer, TraceStep, Visit};
+use rung_api::{NameAnswer, TraceStep, Visit};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, Role};
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! Warnings about names that match nothing. They are no errors, because variables and silences may
 //! precede their subject. A failed lookup causes no warning.
 
+use rung_api::{Certificates, CronJob, QueueList, Status};
 use rung_proto::Failure;
-use rung_proto::api::{Certificates, CronJob, QueueList, Status};
 
 use crate::client::Client;
 use crate::output::Screen;

@@ -2,7 +2,7 @@
 
 mod release_file;
 
-use rung_proto::api::{Change, ChangeAnswer, ChangeRequest, UpgradeRequest};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, UpgradeRequest};
 use tokio::task::spawn_blocking;
 
 use super::deploy::upload;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{
+use rung_api::{
     AlertRule, Alerts, FiringAlert, ListedAlert, ReceiverKind, ReceiverTest, Threshold,
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{BackupProgress, BackupStatus};
+use rung_api::{BackupProgress, BackupStatus};
 
 use super::table::{Cell, Table, Tone};
 use super::text::clean;

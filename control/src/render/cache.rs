@@ -1,7 +1,7 @@
 //! Caches.
 
-use rung_proto::api::{CacheOverview, CacheTop, CacheTopKey};
-use rung_proto::soft::CacheStatus;
+use rung_api::soft::CacheStatus;
+use rung_api::{CacheOverview, CacheTop, CacheTopKey};
 
 use super::table::Table;
 use super::text::bytes;
@@ -58,7 +58,7 @@ pub fn top(top: &CacheTop) -> [Table; 2] {
 
 #[cfg(test)]
 mod tests {
-    use rung_proto::api::CacheNode;
+    use rung_api::CacheNode;
 
     use super::*;
 

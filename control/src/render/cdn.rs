@@ -1,6 +1,6 @@
 //! Edges and what they keep.
 
-use rung_proto::api::{CdnAsset, CdnNode};
+use rung_api::{CdnAsset, CdnNode};
 
 use super::table::Table;
 use super::text::bytes;

@@ -1,6 +1,6 @@
 //! Certificates of apps' domains.
 
-use rung_proto::api::{CertificateSource, Certificates};
+use rung_api::{CertificateSource, Certificates};
 
 use super::table::{Cell, Table, Tone};
 use super::time;

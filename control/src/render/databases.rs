@@ -1,6 +1,6 @@
 //! Databases and their copies.
 
-use rung_proto::api::{
+use rung_api::{
     ArchiveContent, DatabaseReplica, DatabaseSetting, DatabaseShard, DatabaseTop, SqlSession,
 };
 

@@ -1,6 +1,6 @@
 //! Domains and their records.
 
-use rung_proto::api::{DnsRecord, DnsZone};
+use rung_api::{DnsRecord, DnsZone};
 
 use super::table::{Cell, Table, Tone};
 use super::text::{counted, words};
@@ -87,7 +87,7 @@ fn findings(zone: &DnsZone) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use rung_proto::api::DnsServerName;
+    use rung_api::DnsServerName;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use rung_proto::api::{Finding, Severity};
+use rung_api::{Finding, Severity};
 
 use super::table::Tone;
 use super::text::clean;

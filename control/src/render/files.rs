@@ -1,6 +1,6 @@
 //! Buckets and their objects.
 
-use rung_proto::api::BucketInfo;
+use rung_api::BucketInfo;
 
 use super::databases::{primary, replicas};
 use super::table::Table;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rung_proto::api::{App, Gap, History, Incident, Marker, Series, Traffic};
+use rung_api::{App, Gap, History, Incident, Marker, Series, Traffic};
 
 use super::table::{Cell, Table, Tone, cut};
 use super::text::{bytes, clean, words};

@@ -1,6 +1,6 @@
 //! What apps count.
 
-use rung_proto::api::{AppMetric, MetricValue};
+use rung_api::{AppMetric, MetricValue};
 
 use super::table::{Cell, Table, Tone};
 use super::text::words;

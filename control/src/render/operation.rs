@@ -1,6 +1,6 @@
 //! Operations as tables and as a page.
 
-use rung_proto::api::{Operation, OperationState, StepState};
+use rung_api::{Operation, OperationState, StepState};
 
 use super::table::{Cell, Table, Tone};
 use super::text::clean;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{
+use rung_api::soft::InstanceState;
+use rung_api::{
     App, ControlRole, Event, Instance, LogLine, Node, NodeState, OperationState, RoleCount, Status,
     Workers,
 };
 use rung_proto::run::Usage;
-use rung_proto::soft::InstanceState;
 use rung_proto::{InstanceId, Role};
 
 use super::table::{Cell, Table, Tone};

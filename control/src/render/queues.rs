@@ -1,6 +1,6 @@
 //! Queues and jobs.
 
-use rung_proto::api::{Queue, WaitingJob};
+use rung_api::{Queue, WaitingJob};
 
 use super::table::{Cell, Table, Tone};
 use super::text::bytes;
@@ -98,7 +98,7 @@ fn beginning(body: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rung_proto::api::Death;
+    use rung_api::Death;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The durable Redis of apps.
 
-use rung_proto::api::RedisInfo;
+use rung_api::RedisInfo;
 
 use super::databases::{primary, replicas};
 use super::table::Table;

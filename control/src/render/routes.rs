@@ -1,6 +1,6 @@
 //! The page of `ctl top --routes`.
 
-use rung_proto::api::TrafficTop;
+use rung_api::TrafficTop;
 
 use super::history::microseconds;
 use super::table::{Cell, Table, Tone};

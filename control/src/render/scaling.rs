@@ -1,6 +1,6 @@
 //! Why there are as many processes as there are.
 
-use rung_proto::api::Scaling;
+use rung_api::Scaling;
 
 use super::table::Table;
 use super::text::{clean, wrap};

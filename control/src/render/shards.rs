@@ -1,6 +1,6 @@
 //! Shards of a database.
 
-use rung_proto::api::{
+use rung_api::{
     HotShardKeys, KeyPlace, ShardAdvice, ShardInfo, ShardProposal, ShardRehearsal, StatementFate,
     TableSpread, TableSpreadRequest,
 };

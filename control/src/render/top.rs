@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
+use rung_api::{NodeTop, Top};
 use rung_proto::Role;
-use rung_proto::api::{NodeTop, Top};
 
 use super::overview::usage;
 use super::table::{Cell, Table, Tone};

@@ -1,6 +1,6 @@
 //! The life of a request.
 
-use rung_proto::api::TraceStep;
+use rung_api::TraceStep;
 
 use super::table::Table;
 use super::text::milliseconds;

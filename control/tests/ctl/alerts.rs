@@ -1,6 +1,6 @@
 //! `ctl alert`.
 
-use rung_proto::api::{AlertChange, AlertEndpoint, AlertRule, Change, MailTls, Threshold};
+use rung_api::{AlertChange, AlertEndpoint, AlertRule, Change, MailTls, Threshold};
 
 use crate::run::World;
 

@@ -1,6 +1,6 @@
 //! Changes and the exit code of each way they can end.
 
-use rung_proto::api::{Change, ChangeAnswer, Operation, OperationState};
+use rung_api::{Change, ChangeAnswer, Operation, OperationState};
 use rung_proto::{Code, Digest, Failure, OperationId, Role};
 
 use crate::fake::Script;

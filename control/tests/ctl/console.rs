@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use rung_proto::api::{Change, CronJob, FinishedRun};
+use rung_api::{Change, CronJob, FinishedRun};
 use rung_proto::run::{
     Console, Input, Output, RunOutcome, RunResult, STDIN_WINDOW_BYTES, WindowSize,
 };

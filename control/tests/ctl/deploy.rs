@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use rung_proto::api::{Change, OperationState, StepState};
+use rung_api::{Change, OperationState, StepState};
 use rung_proto::run::{Output, RunOutcome};
 use rung_proto::{Code, Digest, Failure, OperationId};
 

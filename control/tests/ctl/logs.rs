@@ -1,6 +1,6 @@
 //! `ctl logs`.
 
-use rung_proto::api::{GapReason, LogGap, LogLine, LogSearch};
+use rung_api::{GapReason, LogGap, LogLine, LogSearch};
 use rung_proto::{Code, Failure, Role};
 
 use crate::run::World;

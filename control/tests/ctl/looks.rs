@@ -1,6 +1,6 @@
 //! Commands that look, as tables, JSON and names.
 
-use rung_proto::api::{Event, Severity, Status, Token};
+use rung_api::{Event, Severity, Status, Token};
 use rung_proto::{Code, Failure};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -22,7 +22,7 @@ async fn the_json_of_a_status_is_the_api_s_own() {
 #[tokio::test]
 async fn status_and_app_show_report_the_error_rate() {
     let world = World::new().await;
-    world.fake.state().status.apps[0].traffic = Some(rung_proto::api::Traffic {
+    world.fake.state().status.apps[0].traffic = Some(rung_api::Traffic {
         window_ms: 60_000,
         requests: 600,
         errors: 588,
@@ -192,7 +192,7 @@ async fn codes_operations_and_nodes_are_explained() {
     let world = World::new().await;
     let failure = Failure::new(Code::AppFailed, "photos 5 is bad").because("| boom");
     world.fake.state().script =
-        crate::fake::Script::End(rung_proto::api::OperationState::Failed, Some(failure));
+        crate::fake::Script::End(rung_api::OperationState::Failed, Some(failure));
     world.ctl(&["node", "drain", "n2"]).await;
     let ran = world.ctl(&["explain", "7"]).await;
     for part in ["operation 7 deploy: failed", "  why:  | boom", "The app's process failed."] {

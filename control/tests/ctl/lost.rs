@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rung_admin::Limits;
-use rung_proto::api::OperationState;
+use rung_api::OperationState;
 use rung_proto::{Code, Failure, OperationId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};

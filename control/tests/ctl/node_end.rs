@@ -1,6 +1,6 @@
 //! The node's end of an attached run.
 
-use rung_proto::api::Operation;
+use rung_api::Operation;
 use rung_proto::run::{Input, Output, RunOutcome, RunResult, frame};
 use rung_proto::{InstanceId, encoding};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};

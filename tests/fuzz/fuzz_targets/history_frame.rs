@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
+use rung_api::HistoryQuery;
 use rung_proto::NodeId;
-use rung_proto::api::HistoryQuery;
 use rung_series::{Cluster, Frame, MAX_FRAME_BYTES, SAMPLE_MS, Sampler, Store, metric_names};
 
 fn query_everything(store: &mut Store, now_ms: u64) {

@@ -2,8 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use rung_api::LogSearch;
 use rung_logs::{Filter, Format, LogFiles, mask_query};
-use rung_proto::api::LogSearch;
 
 fuzz_target!(|bytes: &[u8]| {
     let text = String::from_utf8_lossy(bytes).into_owned();

@@ -3,10 +3,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use rung_api::soft::NodeSoftState;
+use rung_api::soft::patch::{Patch, Receiver};
+use rung_api::{ChangeRequest, TokenRequest};
 use rung_control_plane::{Proposal, State};
-use rung_proto::api::{ChangeRequest, TokenRequest};
-use rung_proto::soft::NodeSoftState;
-use rung_proto::soft::patch::{Patch, Receiver};
 use rung_proto::{Failure, encoding, run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

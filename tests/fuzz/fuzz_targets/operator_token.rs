@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rung_proto::api::OperatorToken;
+use rung_api::OperatorToken;
 
 fuzz_target!(|text: &str| {
     if let Ok(token) = text.parse::<OperatorToken>() {

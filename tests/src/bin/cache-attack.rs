@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use futures_util::future::{join, join_all};
 use redis::{Commands, Connection, RedisResult};
-use rung_proto::api::CacheOverview;
+use rung_api::CacheOverview;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::sql::{Door, SqlClient};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::Command;
 
-use rung_proto::api::Top;
-use rung_proto::soft::ActorStatus;
+use rung_api::Top;
+use rung_proto::ActorStatus;
 use rung_tests::app::Hello;
 use rung_tests::check::rows;
 use rung_tests::cluster::SOON;

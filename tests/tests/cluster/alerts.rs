@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use rung_proto::api::{Alert, AlertRule, Alerts, Delivered, History};
+use rung_api::{Alert, AlertRule, Alerts, Delivered, History};
 use rung_test_support::size;
 use rung_tests::cluster::SOON;
 use rung_tests::load::{Load, Plan};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use rung_proto::api::BackupStatus;
+use rung_api::BackupStatus;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, eventually, run};
 

@@ -11,7 +11,7 @@ use lapin::options::{
 };
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProperties};
-use rung_proto::api::{BackupStatus, Top};
+use rung_api::{BackupStatus, Top};
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, run, until};
 use tokio::runtime::Runtime;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
+use rung_api::{CacheNode, CacheOverview};
 use rung_proto::Role;
-use rung_proto::api::{CacheNode, CacheOverview};
 use rung_test_support::skipped;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::{Duration, Instant};
 
-use rung_proto::api::TierCapacity;
+use rung_api::TierCapacity;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, run};

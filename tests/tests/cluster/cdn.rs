@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use rung_api::CdnStored;
 use rung_proto::Role;
-use rung_proto::api::CdnStored;
 use rung_tests::app::{AppFolder, Hello};
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, run};

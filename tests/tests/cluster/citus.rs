@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
-use rung_proto::api::Shards;
+use rung_api::Shards;
 use rung_tests::{Cluster, Run, eventually, http, run};
 
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use rung_proto::api::ShardRehearsal;
+use rung_api::ShardRehearsal;
 use rung_tests::run;
 
 use crate::citus::{SOON, ctl, psql, query, slots, start};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use rung_proto::api::CronJob;
+use rung_api::CronJob;
 use rung_tests::cluster::{SOON, binaries};
 use rung_tests::preload::{self, PRELOAD};
 use rung_tests::{Cluster, eventually, run};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use rung_proto::api::TrafficTop;
+use rung_api::TrafficTop;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http};
 

@@ -1,6 +1,6 @@
 //! Data centers that are lost, or further away than they were.
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::cluster::SOON;
 use rung_tests::workload::{Mix, make_tables, on_door, read_rows};
 use rung_tests::{Cluster, eventually};

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rung_proto::api::{ArchiveContent, BackupDone, DatabaseArchive};
+use rung_api::{ArchiveContent, BackupDone, DatabaseArchive};
 use rung_tests::check::{Nanos, Outcome, Timed, rows};
 use rung_tests::cluster::SOON;
 use rung_tests::process::run;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::cluster::SOON;
 use rung_tests::failing_sync::FailingSync;
 use rung_tests::process::signal;

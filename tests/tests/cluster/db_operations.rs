@@ -4,7 +4,7 @@
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
-use rung_proto::api::{DatabaseReplica, NodeState};
+use rung_api::{DatabaseReplica, NodeState};
 use rung_tests::check::rows;
 use rung_tests::cluster::SOON;
 use rung_tests::workload::{Doors, Mix, Workload, make_tables, on_door, read_rows};

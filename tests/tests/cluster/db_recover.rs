@@ -1,7 +1,7 @@
 //! A majority of a database's copies is lost, and comes back after an operator has
 //! given it up.
 
-use rung_proto::api::{Finding, NodeState, Severity, Tail, TailReplayed};
+use rung_api::{Finding, NodeState, Severity, Tail, TailReplayed};
 use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
 use rung_tests::workload::on_door;

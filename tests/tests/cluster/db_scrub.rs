@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use rung_proto::soft::ScrubStatus;
+use rung_api::soft::ScrubStatus;
 use rung_tests::cluster::SOON;
 use rung_tests::workload::{Mix, make_tables, on_door, read_rows};
 use rung_tests::{Cluster, eventually, until};

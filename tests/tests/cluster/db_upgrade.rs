@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rung_proto::api::{Operation, OperationState, StepState};
+use rung_api::{Operation, OperationState, StepState};
 use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::sql::SqlClient;

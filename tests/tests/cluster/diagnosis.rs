@@ -1,6 +1,6 @@
 //! Rung names blockers, slow statements, new primaries and a lost quorum.
 
-use rung_proto::api::DatabaseTop;
+use rung_api::DatabaseTop;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::sql::{Connection, texts};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rung_proto::api::{BackupStatus, CronJob};
+use rung_api::{BackupStatus, CronJob};
 use rung_test_support::mmdb;
 use rung_test_support::skipped;
 use rung_tests::clients::{installed, missing, python};

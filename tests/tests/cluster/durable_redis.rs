@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redis::{Cmd, Connection, FromRedisValue, RedisResult};
-use rung_proto::api::{RedisInfo, RedisUrl};
+use rung_api::{RedisInfo, RedisUrl};
 use rung_test_support::{seed, size};
 use rung_tests::app::Hello;
 use rung_tests::check::list_append::{self, Order, Step, Transaction};

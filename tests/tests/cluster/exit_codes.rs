@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rung_proto::api::{NodeState, OperationState};
+use rung_api::{NodeState, OperationState};
 use rung_tests::Cluster;
 use rung_tests::app::Hello;
 

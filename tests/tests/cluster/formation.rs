@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::{ControlRole, NodeState};
 use rung_proto::Role;
-use rung_proto::api::{ControlRole, NodeState};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, http, until};

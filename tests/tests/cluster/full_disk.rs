@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::small_disk::SmallDisk;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::History;
+use rung_api::History;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, until};

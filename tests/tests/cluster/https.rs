@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use rung_api::{CertificateSource, Certificates};
 use rung_proto::Role;
-use rung_proto::api::{CertificateSource, Certificates};
 use rung_tests::app::Hello;
 use rung_tests::authority::Authority;
 use rung_tests::cluster::SOON;

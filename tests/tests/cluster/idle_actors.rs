@@ -1,6 +1,6 @@
 //! The actors of idle stores do not poll.
 
-use rung_proto::api::Top;
+use rung_api::Top;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, until};

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::mpsc;
 
+use rung_api::NodeState;
 use rung_proto::Role;
-use rung_proto::api::NodeState;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http};
@@ -137,7 +137,7 @@ fn events_top_audit_and_doctor_tell_what_there_is() {
     cluster.ctl(&["ui"]).expect(0).saying("http://");
 
     cluster.kill("n3");
-    cluster.wait_state("n3", rung_proto::api::NodeState::Down);
+    cluster.wait_state("n3", rung_api::NodeState::Down);
     cluster.ctl(&["doctor"]).expect(1).saying("n3 is down");
     eventually("the event of it is written", SOON, || {
         cluster.ctl(&["events", "-o", "json"]).says("node-down")

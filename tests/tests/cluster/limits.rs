@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
 
-use rung_proto::api::Instance;
+use rung_api::Instance;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::process::signal;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, postgres, run};

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use rung_api::soft::InstanceState;
 use rung_proto::Role;
-use rung_proto::soft::InstanceState;
 use rung_test_support::skip;
 use rung_tests::clients::installed;
 use rung_tests::cluster::SOON;

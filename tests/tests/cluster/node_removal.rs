@@ -1,6 +1,6 @@
 //! Nodes that are removed while they are down, together with the majority of a database.
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
 use rung_tests::{Cluster, eventually};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rung_proto::api::{NodeState, Operation, OperationState, StepState};
+use rung_api::{NodeState, Operation, OperationState, StepState};
 use rung_proto::{OperationId, Role};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::cluster::SOON;
 use rung_tests::process::{Run, run};
 use rung_tests::{Cluster, eventually};

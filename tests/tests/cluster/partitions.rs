@@ -1,6 +1,6 @@
 //! Nodes on machines of their own, whose cables are cut.
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
 use rung_tests::namespaces::{Cut, missing};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::cluster::SOON;
 use rung_tests::photos::Visitor;
 use rung_tests::{Cluster, eventually, run, until};
@@ -166,8 +166,7 @@ fn a_document_put_through_one_node_is_read_through_another() {
     cluster.deploy_photos();
     let balancers: Vec<String> = {
         let nodes = cluster.status().nodes;
-        let balances =
-            |node: &&rung_proto::api::Node| node.roles.iter().any(|role| role.name() == "lb");
+        let balances = |node: &&rung_api::Node| node.roles.iter().any(|role| role.name() == "lb");
         nodes.iter().filter(balances).map(|node| node.name.clone()).collect()
     };
     let [one, other, ..] = balancers.as_slice() else { panic!("two balancers: {balancers:?}") };

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use rung_proto::api::{Finding, NodeState, Severity};
+use rung_api::{Finding, NodeState, Severity};
 use rung_test_support::{seed, size, skipped};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use rung_proto::api::ReleaseOutcome::{Current, Failed, RolledBack};
-use rung_proto::api::ReleaseSummary;
+use rung_api::ReleaseOutcome::{Current, Failed, RolledBack};
+use rung_api::ReleaseSummary;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, run};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use rung_proto::api::StepState;
+use rung_api::StepState;
 use rung_test_support::{size, skipped};
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, clients, eventually, until};

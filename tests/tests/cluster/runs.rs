@@ -6,7 +6,7 @@ mod failover;
 
 use std::fs;
 
-use rung_proto::api::{Operation, StepState};
+use rung_api::{Operation, StepState};
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, until};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
-use rung_proto::api::Shards;
+use rung_api::Shards;
 use rung_tests::{Cluster, Run, eventually, run};
 
 const TIMEOUT: Duration = Duration::from_secs(90);

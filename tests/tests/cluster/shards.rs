@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{HotShardKeys, KeyPlace, NodeState, Shards};
+use rung_api::{HotShardKeys, KeyPlace, NodeState, Shards};
 use rung_test_support::{size, skipped};
 use rung_tests::cluster::SOON;
 use rung_tests::sql::{Connection, Door};

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{TcpListener, UdpSocket};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_test_support::skip;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, Run, eventually};

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_test_support::{seed, skipped};
 use rung_tests::cluster::SOON;
 use rung_tests::failing_sync::FailingSync;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use rung_proto::api::{StoreInfo, StoreState};
+use rung_api::{StoreInfo, StoreState};
 use rung_tests::cluster::SOON;
 use rung_tests::small_disk::SmallDisk;
 use rung_tests::{Cluster, eventually, until};

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::mpsc;
 
-use rung_proto::api::{LogMatch, NodeState};
+use rung_api::{LogMatch, NodeState};
 use rung_test_support::otlp::Collector;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, http, until};

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use rung_api::{DatabaseShard, TraceStep};
 use rung_proto::Role;
-use rung_proto::api::{DatabaseShard, TraceStep};
 use rung_tests::cluster::SOON;
 use rung_tests::photos::Visitor;
 use rung_tests::{Cluster, run, until};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::{NodeState, OperationState};
+use rung_api::{NodeState, OperationState};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::process::{is_running, signal};

@@ -361,7 +361,7 @@ fn start_waiting_deploy(cluster: &Cluster) -> (TcpListener, String) {
     cluster.ctl(&["deploy", &manifest, "--timeout", "2s"]);
     let id = rung_tests::until("the deploy has started", SOON, || {
         let listed = cluster.ctl(&["op", "ls", "-o", "json"]).stdout;
-        let all: Vec<rung_proto::api::Operation> = serde_json::from_str(&listed).ok()?;
+        let all: Vec<rung_api::Operation> = serde_json::from_str(&listed).ok()?;
         Some(all.iter().find(|it| it.summary.contains("late"))?.id.to_string())
     });
     (barrier, id)

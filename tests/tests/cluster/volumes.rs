@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_tests::cluster::SOON;
 use rung_tests::images::{Layout, copy_program, write_file};
 use rung_tests::{Cluster, eventually, http, run, until};

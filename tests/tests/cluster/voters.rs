@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use rung_api::{ControlRole, NodeState, OperationState};
 use rung_proto::Role;
-use rung_proto::api::{ControlRole, NodeState, OperationState};
 use rung_test_support::size;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;

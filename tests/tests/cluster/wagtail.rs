@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use rung_api::NodeState;
 use rung_proto::Role;
-use rung_proto::api::NodeState;
 use rung_test_support::{size, skip};
 use rung_tests::clients::installed;
 use rung_tests::cluster::SOON;

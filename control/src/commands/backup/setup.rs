@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use rung_proto::api::{BackupChange, BackupClaim, BackupSetup, BackupStatus, BackupTarget, Change};
+use rung_api::{BackupChange, BackupClaim, BackupSetup, BackupStatus, BackupTarget, Change};
 use rung_proto::{Code, Failure};
 use rung_repository::{Credentials, RecoveryKey, parse_credentials, parse_target};
 

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HOST};
 use ring::rand::{SecureRandom, SystemRandom};
-use rung_proto::api::{Change, without_port};
+use rung_api::{Change, without_port};
 use rung_proto::{Code, Failure};
 
 use crate::client::sha256;

@@ -7,7 +7,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTI
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use rung_proto::api::{ChangeAnswer, ChangeRequest};
+use rung_api::{ChangeAnswer, ChangeRequest};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 use serde_json::json;

@@ -6,7 +6,7 @@ use std::io::{self, Seek};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 
-use rung_proto::api::{BackupDone, RestoreReport};
+use rung_api::{BackupDone, RestoreReport};
 use rung_proto::{Code, Failure, Role};
 use tokio::signal::unix::{SignalKind, signal};
 

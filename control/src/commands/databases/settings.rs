@@ -1,6 +1,6 @@
 //! `ctl db set` and `ctl db settings`.
 
-use rung_proto::api::{Change, DatabaseSetting};
+use rung_api::{Change, DatabaseSetting};
 
 use crate::args::ChangeOptions;
 use crate::client::Client;

@@ -1,7 +1,7 @@
 //! `ctl db terminate`.
 
+use rung_api::{SqlSession, TerminateRequest};
 use rung_proto::Failure;
-use rung_proto::api::{SqlSession, TerminateRequest};
 
 use crate::client::Client;
 use crate::output::Screen;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::{Change, DatabaseUpgrade};
+use rung_api::{Change, DatabaseUpgrade};
 
 use crate::args::DbUpgradeArguments;
 use crate::client::Client;

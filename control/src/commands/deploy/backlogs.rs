@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::api::Scaling;
+use rung_api::Scaling;
 
 use crate::client::Client;
 use crate::output::Screen;

@@ -6,13 +6,13 @@ mod plan;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use rung_api::{Change, ReleaseSource};
 use rung_bundle::build::Folder;
 use rung_bundle::manifest::FILE_NAME;
 use rung_bundle::manifest::project::Project;
 use rung_bundle::{Packed, parse_manifest};
 use rung_compose::{Input, Resolved, Settings};
 use rung_image::Mode;
-use rung_proto::api::{Change, ReleaseSource};
 use rung_proto::{Code, Digest, Failure};
 use toml::{Table, Value};
 

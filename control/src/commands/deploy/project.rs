@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use rung_api::Status;
 use rung_bundle::{Manifest, ManifestError, manifest};
-use rung_proto::api::Status;
 use rung_proto::{Code, Failure};
 
 use super::{deploy_app, deploy_env, read_variables, variant};

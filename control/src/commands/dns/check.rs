@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use rung_proto::api::{DnsRecord, DnsZone, Finding, Severity};
+use rung_api::{DnsRecord, DnsZone, Finding, Severity};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! `ctl dns import`: shows what a zone file changes, and guards against losing records.
 
-use rung_proto::api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText, DnsZone};
+use rung_api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
 use super::{DNS, ask};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use rung_api::Status;
 use rung_bundle::Limits;
 use rung_image::{
     Config, Engine, Image, ImageError, Layer, LayerCache, Mode, Recipe, RegistryOptions, Source,
     Tree,
 };
-use rung_proto::api::Status;
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 

@@ -1,7 +1,7 @@
 use std::fs;
 
+use rung_api::backlog::{Backlog, Layout};
 use rung_bundle::{Manifest, Strategy};
-use rung_proto::backlog::{Backlog, Layout};
 use tempfile::TempDir;
 
 use super::*;

@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use ring::digest::{SHA256, digest};
+use rung_api::Binary;
 use rung_bundle::Limits;
 use rung_bundle::writer::Writer;
-use rung_proto::api::Binary;
 use rung_proto::{Code, Digest, Failure};
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];

@@ -1,5 +1,6 @@
-use rung_proto::api::{NodeTop, OperationState, Top};
-use rung_proto::soft::{ActorStatus, InstanceStatus};
+use rung_api::soft::InstanceStatus;
+use rung_api::{NodeTop, OperationState, Top};
+use rung_proto::ActorStatus;
 
 use super::*;
 use crate::fake;
@@ -87,14 +88,14 @@ fn events_and_log_lines_are_one_line_each() {
 
 #[test]
 fn an_operation_is_a_page_with_its_steps_and_its_failure() {
-    let mut operation = rung_proto::api::Operation {
+    let mut operation = rung_api::Operation {
         id: rung_proto::OperationId(7),
         kind: "deploy".to_owned(),
         summary: "photos release 5".to_owned(),
         state: OperationState::RolledBack,
-        steps: vec![rung_proto::api::Step {
+        steps: vec![rung_api::Step {
             name: "start an instance on n1".to_owned(),
-            state: rung_proto::api::StepState::Failed,
+            state: rung_api::StepState::Failed,
             note: "exit code 1".to_owned(),
             run: None,
         }],

@@ -241,7 +241,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
-            _ if self.backlogs().next().is_some() => rung_proto::backlog::FORMAT,
+            _ if self.backlogs().next().is_some() => rung_api::backlog::FORMAT,
             _ if self.project.is_some() => project::Project::FORMAT,
             _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
             _ if self.db.is_some_and(|db| db.transaction_reads) => 19,

@@ -3,7 +3,7 @@
 //! [`Machine::apply`] is deterministic. It checks a command wholly before it
 //! changes anything, so a refusal changes nothing.
 
-use rung_proto::api::{AuditEntry, Event};
+use rung_api::{AuditEntry, Event};
 use rung_proto::{Code, Failure};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{Change, Engine};
+use rung_api::{Change, Engine};
 use rung_proto::{Code, Failure, Role};
 
 use crate::decisions::formats;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use rung_api::NodeState;
+use rung_api::soft::NodeSoftState;
 use rung_bundle::{Instances, Manifest, Worker};
-use rung_proto::api::NodeState;
 use rung_proto::format::FORMAT;
-use rung_proto::soft::NodeSoftState;
 use rung_proto::{Digest, Incarnation, NodeId, Role};
 
 use crate::apply::Machine;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{Change, NodeState, StepState};
+use rung_api::soft::{InstanceState, InstanceStatus, NodeSoftState};
+use rung_api::{Change, NodeState, StepState};
 use rung_proto::format::FORMAT;
-use rung_proto::soft::{InstanceState, InstanceStatus, NodeSoftState};
 use rung_proto::{Failure, GroupId, Incarnation, InstanceId, NodeId, OperationId, Role};
 
 use crate::apply::Machine;

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
-use rung_proto::api::{
+use rung_api::soft::first_generation;
+use rung_api::{
     Alert, AuditEntry, CertificateAuthority, DnsRecord, Event, GeoRouting, Operator, Purge,
 };
 use rung_proto::format::first_format;
-use rung_proto::soft::first_generation;
 use rung_proto::{
     ClusterId, Code, Epoch, Failure, GroupId, Incarnation, InstanceId, NodeId, OperationId, Prefix,
     Role,

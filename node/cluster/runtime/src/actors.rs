@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use rung_proto::ActorStatus;
 use rung_proto::Role;
-use rung_proto::soft::ActorStatus;
 
 use crate::actor::Surroundings;
 use crate::inbox::Entrance;

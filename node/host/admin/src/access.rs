@@ -5,7 +5,7 @@
 
 mod routes;
 
-use rung_proto::api::{BackupChange, BackupTarget, Change, Operator, OperatorRole, Purge};
+use rung_api::{BackupChange, BackupTarget, Change, Operator, OperatorRole, Purge};
 use rung_proto::{Code, Failure};
 
 pub use routes::{Need, ROUTES, Route, find_route};

@@ -8,7 +8,7 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use rung_proto::api::TUNNEL_PROTOCOL;
+use rung_api::TUNNEL_PROTOCOL;
 use rung_proto::run::ATTACH_PROTOCOL;
 use rung_proto::{Code, Failure, InstanceId};
 use tokio::io::{copy, sink, split};

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use bytes::Bytes;
-use rung_proto::api::{
+use rung_api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
     EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, Operation, Operators,
     RecoverRequest, Status, Token, TokenCreated, TokenRequest, Top, TraceStep,
 };
-use rung_proto::api::{History, HistoryQuery, RouteOrder, TierCapacity, TrafficTop};
+use rung_api::{History, HistoryQuery, RouteOrder, TierCapacity, TrafficTop};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, InstanceId, OperationId, Role};
 use serde::de::DeserializeOwned;

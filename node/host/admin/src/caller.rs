@@ -1,6 +1,6 @@
 //! The sender of a request, and the checks of its rights that depend on the request's body.
 
-use rung_proto::api::{AppRestoreRequest, BackupRequest, BackupSetup, ChangeRequest, Operator};
+use rung_api::{AppRestoreRequest, BackupRequest, BackupSetup, ChangeRequest, Operator};
 use rung_proto::{Failure, Role};
 
 use crate::access::{self, Right};

@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::HOST;
+use rung_api::{Alerts, Status, Top};
 use rung_proto::Role;
-use rung_proto::api::{Alerts, Status, Top};
 use rung_proto::format::{FORMAT, FORMAT_HEADER, first_format};
 
 /// The format of the last `ctl` that sent no header.

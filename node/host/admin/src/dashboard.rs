@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, X_FRAME_OPTIONS};
 use http::{HeaderMap, Response, StatusCode};
-use rung_proto::api::{Operation, Status, Top};
+use rung_api::{Operation, Status, Top};
 use rung_proto::{Code, Failure};
 
 use crate::respond::{self, Payload, Reply};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::body::Incoming;
-use rung_proto::api::{BackupDone, BackupRequest};
+use rung_api::{BackupDone, BackupRequest};
 use rung_proto::{Code, Failure, Role};
 use rung_sched::blocking;
 

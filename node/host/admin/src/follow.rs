@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::api::Operation;
+use rung_api::Operation;
 use rung_proto::{Code, Failure, OperationId};
 use serde::Serialize;
 use tokio::io::AsyncReadExt;

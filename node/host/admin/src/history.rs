@@ -1,7 +1,7 @@
 //! `GET /api/v1/history`: past values of metrics.
 
+use rung_api::HistoryQuery;
 use rung_proto::Failure;
-use rung_proto::api::HistoryQuery;
 
 use crate::query::Query;
 use crate::respond::{self, Reply};

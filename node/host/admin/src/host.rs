@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rung_proto::soft::HostStatus;
+use rung_api::soft::HostStatus;
 
 /// Reads the state of the machine again and again. The processor's share is that
 /// of the time since the sample before, and of the time since boot at first.

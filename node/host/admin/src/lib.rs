@@ -1,7 +1,7 @@
 //! The admin API of a node: the door for `ctl`, probes, Prometheus and the
 //! dashboard.
 //!
-//! Two listeners serve what `rung_proto::api` describes. The unix socket in the
+//! Two listeners serve what `rung_api` describes. The unix socket in the
 //! data directory has every endpoint, and whoever may open it (file permissions)
 //! is an operator, named by what the kernel says of the peer. The TCP port is
 //! for strangers: it tells whether the node lives and is ready, gives metrics,

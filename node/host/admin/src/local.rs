@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use rung_proto::api::{FaultRequest, RecoverRequest, SessionLink, TokenRequest};
+use rung_api::{FaultRequest, RecoverRequest, SessionLink, TokenRequest};
 use rung_proto::{Code, Failure, Role};
 use serde::de::DeserializeOwned;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rung_proto::api::LogSearch;
+use rung_api::LogSearch;
 use rung_proto::{Code, Failure};
 
 use crate::access::Right;

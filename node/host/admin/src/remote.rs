@@ -12,7 +12,7 @@ use std::time::Instant;
 use http::header::{AUTHORIZATION, CONNECTION, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
-use rung_proto::api::{Login, Operator, OperatorRole, OperatorToken};
+use rung_api::{Login, Operator, OperatorRole, OperatorToken};
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rung_proto::soft::LimitStatus;
+use rung_api::soft::LimitStatus;
 
 use crate::budget::cache_floor;
 use crate::report::Report;

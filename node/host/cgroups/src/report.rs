@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rung_proto::api::{Finding, Severity};
-use rung_proto::soft::LimitStatus;
+use rung_api::soft::LimitStatus;
+use rung_api::{Finding, Severity};
 
 use crate::{Budget, Limit, MAX_APP_TASKS, MIB, Owner};
 

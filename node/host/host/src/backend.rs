@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest};
-use rung_control_plane::idempotency::IdempotencyKey;
-use rung_control_plane::losses::{Loss, costs, think_through};
-use rung_control_plane::{formats, passwords, plan};
-use rung_proto::api::{
+use rung_api::{
     AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
     ClusterRecovered, EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch,
     NodeTop, Operation, Operators, RecoverRequest, RouteOrder, Status, Token, TokenCreated,
     TokenRequest, Top, TraceStep, TrafficTop,
 };
-use rung_proto::api::{History, HistoryQuery, TierCapacity};
+use rung_api::{History, HistoryQuery, TierCapacity};
+use rung_control_plane::idempotency::IdempotencyKey;
+use rung_control_plane::losses::{Loss, costs, think_through};
+use rung_control_plane::{formats, passwords, plan};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use tokio::sync::{mpsc, watch};

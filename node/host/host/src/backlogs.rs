@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_api::backlog::{Backlog, BacklogStatus, MAX_NAME_BYTES, Sample};
+use rung_api::soft::CopyKind;
 use rung_control_plane::state::{AppRecord, StoreKind};
-use rung_proto::backlog::{Backlog, BacklogStatus, MAX_NAME_BYTES, Sample};
-use rung_proto::soft::CopyKind;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 
 use crate::clock::now_ms;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_api::{ChaosDone, Fault, FaultRequest};
 use rung_control_plane::state::{NodeRecord, State};
-use rung_proto::api::{ChaosDone, Fault, FaultRequest};
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{CrashError, Task};
 use rung_transport::{CallError, CallRefusal, Lane, LinkShape};

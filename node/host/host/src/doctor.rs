@@ -6,12 +6,12 @@ pub(crate) mod ports;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use rung_api::{Finding, NodeState, Severity};
 use rung_control_plane::links::CutLinks;
 use rung_control_plane::losses::FailureDomain;
 use rung_control_plane::operators::isolation_finding;
 use rung_control_plane::{State, View};
 use rung_proto::Role;
-use rung_proto::api::{Finding, NodeState, Severity};
 
 use crate::clock::now_ms;
 use crate::host::Host;
@@ -168,7 +168,7 @@ fn needed_disk(total: u64) -> u64 {
     (total / 20).clamp(1 << 30, 8 << 30)
 }
 
-fn machine(name: &str, host: &rung_proto::soft::HostStatus) -> Vec<Finding> {
+fn machine(name: &str, host: &rung_api::soft::HostStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
     let free = host.disk_available;
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_nearly_full_by_its_size() {
-        let host = |total: u64, free: u64| rung_proto::soft::HostStatus {
+        let host = |total: u64, free: u64| rung_api::soft::HostStatus {
             disk_total: total << 30,
             disk_available: free << 30,
             ..Default::default()

@@ -60,7 +60,7 @@ pub struct Host {
     pub settings: Settings,
     pub limits: NodeLimits,
     /// The apps and databases that exhaust the node's budget. It is published with the limits.
-    pub budget_status: tokio::sync::watch::Sender<Vec<rung_proto::soft::LimitStatus>>,
+    pub budget_status: tokio::sync::watch::Sender<Vec<rung_api::soft::LimitStatus>>,
     pub incarnation: Incarnation,
     pub addresses: Addresses,
     /// The address given by `--join`.

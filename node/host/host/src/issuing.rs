@@ -1,9 +1,9 @@
 //! Certificates of apps' domains, as the node that leads the control group keeps them.
 
+use rung_api::IssuedCertificate;
 use rung_control_plane::Command;
 use rung_control_plane::command::CertificateCommand;
 use rung_control_plane::state::Trouble;
-use rung_proto::api::IssuedCertificate;
 use rung_proto::{Code, Failure};
 
 use crate::control::ProposeFailure;

@@ -8,8 +8,8 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rung_api::LogLine;
 use rung_proto::NodeId;
-use rung_proto::api::LogLine;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use rung_api::NodeState;
 use rung_consensus::Group;
 use rung_control_plane::reconcile::{Action, is_quiet, reconcile};
 use rung_control_plane::{Command, View};
 use rung_proto::Code;
-use rung_proto::api::NodeState;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use self::primaries::PrimaryEvents;

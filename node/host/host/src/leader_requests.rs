@@ -15,6 +15,10 @@ pub use backups::OpenedSecrets;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rung_api::{
+    AlertChange, BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token,
+    TokenCreated, TokenRequest,
+};
 use rung_control_plane::bindings;
 use rung_control_plane::idempotency::{Decision, IdempotencyKey};
 use rung_control_plane::plan::Prepared;
@@ -25,10 +29,6 @@ use rung_control_plane::secrets::{
 use rung_control_plane::state::{NodeRecord, PublicAddress};
 use rung_control_plane::{Answer, Command, State, formats, plan as plan_change, release_history};
 use rung_membership::Membership;
-use rung_proto::api::{
-    AlertChange, BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token,
-    TokenCreated, TokenRequest,
-};
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role, encoding};
 use rung_transport::{CertificateAuthority, JoinToken, csr_public_key};
 

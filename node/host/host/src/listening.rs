@@ -7,8 +7,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::state::PublicAddress;
-use rung_proto::api::{Finding, Severity};
 use rung_proto::{Code, Failure};
 
 use crate::doctor::finding;

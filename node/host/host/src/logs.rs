@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use rung_admin::LogQuery;
-use rung_proto::api::LogLine;
+use rung_api::LogLine;
 use rung_proto::{NodeId, Role, encoding};
 use rung_transport::MeshStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -84,7 +84,7 @@ fn actors(node: &Host, out: &mut String) {
 }
 
 /// Names are unique down to the children of roles. Deeper actors are labelled by their path.
-fn label(actor: &rung_proto::soft::ActorStatus) -> &str {
+fn label(actor: &rung_proto::ActorStatus) -> &str {
     if actor.path.matches('/').count() < 2 { &actor.name } else { &actor.path }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use rung_api::Status;
 use rung_control_plane::View;
-use rung_proto::api::Status;
 use rung_proto::{Failure, Role};
 use rung_runtime::{Child, ChildSpec};
 

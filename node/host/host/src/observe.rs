@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::NodeState;
 use rung_control_plane::view::Liveness;
 use rung_control_plane::{State, View};
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::NodeId;
-use rung_proto::api::NodeState;
 
 use crate::clock::{now_ms, step_ms};
 use crate::protocol::Leadership;

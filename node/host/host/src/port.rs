@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::{Finding, Severity};
 use rung_proto::Role;
-use rung_proto::api::{Finding, Severity};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

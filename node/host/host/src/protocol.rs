@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use rung_api::soft::first_generation;
+use rung_api::{
+    ChangeAnswer, ChangeRequest, ExternalAccount, Scaling, Token, TokenCreated, TokenRequest,
+};
 use rung_control_plane::bindings::{ByRole, password_fields};
 use rung_control_plane::command::AlertCommand;
 use rung_control_plane::idempotency::IdempotencyKey;
 use rung_control_plane::restore::Restore;
 use rung_control_plane::state::{Pin, PublicAddress};
 use rung_control_plane::{Delta, State};
-use rung_proto::api::{
-    ChangeAnswer, ChangeRequest, ExternalAccount, Scaling, Token, TokenCreated, TokenRequest,
-};
 use rung_proto::format::first_format;
-use rung_proto::soft::first_generation;
 use rung_proto::{ClusterId, Digest, Incarnation, NodeId, OperationId, Role};
 use rung_transport::StreamKind;
 use serde::{Deserialize, Serialize};
@@ -323,13 +323,13 @@ impl std::fmt::Debug for SecretVariables {
 }
 
 /// By receiver, each with its version.
-pub type AlertEndpoints = BTreeMap<String, (u64, rung_proto::api::AlertEndpoint)>;
+pub type AlertEndpoints = BTreeMap<String, (u64, rung_api::AlertEndpoint)>;
 
 /// A backup target, with the secrets that open it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupSource {
-    pub target: rung_proto::api::BackupTarget,
-    pub secrets: rung_proto::api::BackupSecrets,
+    pub target: rung_api::BackupTarget,
+    pub secrets: rung_api::BackupSecrets,
 }
 
 impl LeaderRequest {
@@ -386,7 +386,7 @@ pub enum LeaderAnswer {
     Password(String),
     Scaling(Vec<Scaling>),
     /// By key name, each with its version.
-    TsigSecrets(BTreeMap<String, (u64, rung_proto::api::TsigSecret)>),
+    TsigSecrets(BTreeMap<String, (u64, rung_api::TsigSecret)>),
     AlertEndpoints(AlertEndpoints),
     /// In PEM, and the version of the certificate that it belongs to.
     CertificateKey {
@@ -394,7 +394,7 @@ pub enum LeaderAnswer {
         version: u64,
     },
     BackupSecrets {
-        secrets: rung_proto::api::BackupSecrets,
+        secrets: rung_api::BackupSecrets,
         revision: u64,
     },
     /// `None` if the job is not wanted any more.

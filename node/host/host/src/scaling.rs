@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_control_plane::autoscale::Autoscaler;
-use rung_proto::{Code, Failure, api};
+use rung_proto::{Code, Failure};
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 
 use crate::host::Host;
@@ -20,7 +20,7 @@ const INBOX_CAPACITY: usize = 16;
 enum Message {
     Changed,
     Evaluate,
-    Explain(Reply<Vec<api::Scaling>>),
+    Explain(Reply<Vec<rung_api::Scaling>>),
 }
 
 /// The address of the autoscaler.
@@ -58,7 +58,7 @@ impl Scaling {
     ///
     /// # Errors
     /// When the autoscaler is restarting or busy.
-    pub async fn explain(&self) -> Result<Vec<api::Scaling>, Failure> {
+    pub async fn explain(&self) -> Result<Vec<rung_api::Scaling>, Failure> {
         self.inbox.call(Message::Explain, EXPLAIN_TIMEOUT).await.map_err(|error| {
             Failure::new(Code::Unreachable, "the autoscaler did not respond")
                 .because(error)

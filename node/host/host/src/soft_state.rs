@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::soft::patch::{self, Patch, PatchError};
-use rung_proto::soft::{InstanceState, NodeSoftState, Shared};
+use rung_api::soft::patch::{self, Patch, PatchError};
+use rung_api::soft::{InstanceState, NodeSoftState, Shared};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::{CallError, Inbox};
 use tokio::sync::watch;

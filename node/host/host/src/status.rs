@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::{Cluster, ControlRole, Node, NodeState, Operation, RoleCount, Status, VERSION};
 use rung_control_plane::links::CutLinks;
 use rung_control_plane::rules::{Owners, has_role, owners, rules};
 use rung_control_plane::state::{NodeRecord, Pin};
 use rung_control_plane::{State, View, formats};
-use rung_proto::api::{
-    Cluster, ControlRole, Node, NodeState, Operation, RoleCount, Status, VERSION,
-};
 use rung_proto::{NodeId, Role};
 
 const FINISHED_OPERATIONS: usize = 10;
@@ -53,7 +51,7 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
     let round_trips = rung_control_plane::regions::round_trips(state, view).into_iter();
     let round_trips = round_trips.map(|(between, micros)| {
         let distant = !state.scheduling.regions.are_near(&between.0, &between.1);
-        rung_proto::api::RoundTrip { between, micros, distant }
+        rung_api::RoundTrip { between, micros, distant }
     });
     Cluster {
         name: state.cluster.name.clone(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::soft::ActorStatus;
+use rung_proto::ActorStatus;
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 

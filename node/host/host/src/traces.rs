@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_proto::api::TraceStep;
+use rung_api::TraceStep;
 use rung_proto::trace::{TARGET, TraceId};
 use rung_proto::{NodeId, Role, encoding};
 use rung_transport::Lane;

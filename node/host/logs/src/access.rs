@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
+use rung_api::LoggedRequest;
 use rung_proto::InstanceId;
-use rung_proto::api::LoggedRequest;
 use rung_proto::outcome::Outcome;
 use serde::Deserialize;
 

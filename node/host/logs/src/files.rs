@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
+use rung_api::LogMatch;
 use rung_proto::InstanceId;
-use rung_proto::api::LogMatch;
 
 use crate::access;
 use crate::filter::Filter;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
-use rung_proto::api::{LogMatch, LogSearch};
+use rung_api::{LogMatch, LogSearch};
 
 use crate::SecretMask;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-use rung_proto::api::LogMatch;
+use rung_api::LogMatch;
 
 use crate::files::{CHUNK_BYTES, LogFiles, OpenFile, read_range};
 use crate::filter::Filter;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::LogMatch;
+use rung_api::LogMatch;
 
 /// The time of a line, and its rank among the lines of the same millisecond.
 type Key = (u64, i64);

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{ClientTop, LogMatch, LoggedRequest, RouteOrder, RouteTop, TrafficTop};
+use rung_api::{ClientTop, LogMatch, LoggedRequest, RouteOrder, RouteTop, TrafficTop};
 
 const MAX_ROUTES: usize = 50;
 const MAX_CLIENTS: usize = 10;

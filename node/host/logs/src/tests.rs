@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use rung_api::{LogMatch, LogRecord, LogSearch};
 use rung_proto::InstanceId;
-use rung_proto::api::{LogMatch, LogRecord, LogSearch};
 
 use super::*;
 

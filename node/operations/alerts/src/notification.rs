@@ -1,7 +1,7 @@
 //! The content of a notification.
 
+use rung_api::{Alert, AlertRule, Delivered};
 use rung_control_plane::state::ClusterRecord;
-use rung_proto::api::{Alert, AlertRule, Delivered};
 use serde::Serialize;
 
 use crate::text::{one_line, span, stable_id, time};

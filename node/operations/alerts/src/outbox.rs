@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use rung_api::{Alert, Delivered};
 use rung_control_plane::state::AlertSettings;
-use rung_proto::api::{Alert, Delivered};
 
 use crate::SendError;
 

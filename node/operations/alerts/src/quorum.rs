@@ -4,9 +4,9 @@
 //! and its delivery marks itself. When the quorum is back it submits them to the leader, which
 //! resolves the alert like any other.
 
+use rung_api::{Alert, AlertRule, Delivered};
 use rung_control_plane::{State, View};
 use rung_proto::NodeId;
-use rung_proto::api::{Alert, AlertRule, Delivered};
 
 use crate::text::stable_id;
 

@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use rung_api::{AlertRule, Alerts, Finding, ListedAlert, ListedReceiver, Severity};
 use rung_control_plane::{State, View};
 use rung_proto::Role;
-use rung_proto::api::{AlertRule, Alerts, Finding, ListedAlert, ListedReceiver, Severity};
 
 use crate::outbox::due;
 use crate::rules::{Verdict, processes, tiers};

@@ -11,9 +11,9 @@ pub(crate) mod tiers;
 
 use std::collections::BTreeMap;
 
+use rung_api::{Alert, AlertRule, History, RuleSettings, Threshold};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_proto::api::{Alert, AlertRule, History, RuleSettings, Threshold};
 
 pub(crate) use self::queues::Backlogs;
 

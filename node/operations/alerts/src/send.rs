@@ -9,8 +9,8 @@ mod webhook;
 use std::io;
 use std::time::Duration;
 
+use rung_api::AlertEndpoint;
 use rung_outbound::{ConnectError, Connector, Environment, Trust};
-use rung_proto::api::AlertEndpoint;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

@@ -11,14 +11,14 @@ mod settings;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use rung_api::soft::NodeSoftState;
+use rung_api::{Alert, AlertChange, AlertEndpoint, Change, History, NodeState};
 use rung_control_plane::command::AlertCommand;
 use rung_control_plane::plan::Prepared;
 use rung_control_plane::sealed::ClusterKey;
 use rung_control_plane::state::{AlertSettings, AppRecord, NodeRecord};
 use rung_control_plane::view::Liveness;
 use rung_control_plane::{Command, Machine, Proposal, State, View, plan};
-use rung_proto::api::{Alert, AlertChange, AlertEndpoint, Change, History, NodeState};
-use rung_proto::soft::NodeSoftState;
 use rung_proto::{Failure, Incarnation, NodeId};
 
 use crate::{Evaluator, Inputs, Notification, due};

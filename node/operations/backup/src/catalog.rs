@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::{AlertRule, CertificateAuthority, DnsRecord, GeoRouting, RuleSettings, Secondary};
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, CertificateRecord, PostgresRecord, StoreKind};
 use rung_host::OpenedSecrets;
-use rung_proto::api::{
-    AlertRule, CertificateAuthority, DnsRecord, GeoRouting, RuleSettings, Secondary,
-};
 use rung_proto::format::FORMAT;
 use rung_proto::{Code, Digest, Failure, Prefix};
 use rung_repository::Repository;
@@ -36,7 +34,7 @@ pub struct Catalog {
     pub authority: Option<CertificateAuthority>,
     pub certificates: BTreeMap<String, CertificateRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub operators: BTreeMap<String, rung_proto::api::Operator>,
+    pub operators: BTreeMap<String, rung_api::Operator>,
     /// The rules that differ from their defaults. The receivers are in `secrets`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub alert_rules: BTreeMap<AlertRule, RuleSettings>,

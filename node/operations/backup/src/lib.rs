@@ -27,11 +27,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
+use rung_api::Finding;
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
 use rung_host::{Host, NodeRole};
-use rung_proto::api::Finding;
 use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 use rung_runtime::ChildSpec;

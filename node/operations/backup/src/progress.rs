@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use rung_api::BackupProgress;
 use rung_control_plane::restore::PARTIAL_FORMAT;
 use rung_host::Host;
-use rung_proto::api::BackupProgress;
 
 const MAX_PROBLEM_CHARS: usize = 400;
 

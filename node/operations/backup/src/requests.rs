@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
+use rung_api::{BackupClaim, BackupSetup, BackupStatus};
 use rung_control_plane::formats;
 use rung_control_plane::plan::no_backups;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{BackupClaim, BackupSetup, BackupStatus};
 use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 

@@ -13,11 +13,11 @@ mod recovery;
 mod runner;
 mod selection;
 
+use rung_api::{AppRestoreRequest, ChangeAnswer};
 use rung_control_plane::plan::no_backups;
 use rung_control_plane::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
-use rung_proto::api::{AppRestoreRequest, ChangeAnswer};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::ChildSpec;

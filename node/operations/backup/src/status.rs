@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_admin::prometheus::gauge;
+use rung_api::{AppBackup, BackupProgress, BackupStatus, Finding, Severity, TrialRestore};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
-use rung_proto::api::{AppBackup, BackupProgress, BackupStatus, Finding, Severity, TrialRestore};
 
 use crate::trial::WEEK_MS;
 

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use rung_api::TrialRestore;
 use rung_control_plane::Command;
 use rung_control_plane::command::BackupCommand;
 use rung_control_plane::restore::{PARTIAL_FORMAT, is_damage};
 use rung_control_plane::state::{BackupRecord, DatabaseRecord, StoreKind};
 use rung_host::clock::now_ms;
-use rung_proto::api::TrialRestore;
 use rung_proto::{Code, Failure, NodeId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;

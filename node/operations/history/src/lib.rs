@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use rung_admin::prometheus::gauge;
 use rung_admin::{Answer, Backend};
+use rung_api::{Finding, History, HistoryQuery, Status};
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
 use rung_host::{Host, NodeRole};
-use rung_proto::api::{Finding, History, HistoryQuery, Status};
 use rung_proto::{Code, Failure, Role};
 use rung_runtime::{ChildSpec, Inbox, Reply};
 use rung_series::Store;

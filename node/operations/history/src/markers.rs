@@ -1,8 +1,8 @@
 //! The events that are shown beside the metrics.
 
+use rung_api::{Event, Marker};
 use rung_control_plane::State;
 use rung_control_plane::failovers::Failover;
-use rung_proto::api::{Event, Marker};
 use rung_series::Cluster;
 
 pub fn of_event(event: &Event) -> Option<Marker> {

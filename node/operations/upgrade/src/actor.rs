@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::{Binary, UpgradePhase};
 use rung_control_plane::upgrade::{self, Instruction};
 use rung_launcher::{Fingerprint, Record, Trial};
 use rung_proto::OperationId;
-use rung_proto::api::{Binary, UpgradePhase};
 use rung_proto::format::FORMAT;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 

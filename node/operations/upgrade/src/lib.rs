@@ -8,9 +8,9 @@ mod staging;
 
 use std::sync::Arc;
 
+use rung_api::{UpgradePhase, UpgradeStatus};
 use rung_host::Host;
 use rung_launcher::{BinaryStore, Process, Record};
-use rung_proto::api::{UpgradePhase, UpgradeStatus};
 use rung_proto::format::{FORMAT, first_format};
 use rung_runtime::ChildSpec;
 use tokio::sync::Notify;

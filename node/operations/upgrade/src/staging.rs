@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::{Binary, UpgradePhase};
 use rung_bundle::ArchiveError;
 use rung_bundle::archive::{Item, visit};
 use rung_launcher::{Fingerprint, ProbeError, probe};
-use rung_proto::api::{Binary, UpgradePhase};
 
 use crate::Upgrades;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use rung_proto::api::Purge;
+use rung_api::Purge;
 
 use crate::disk::{Disk, DiskConfig, PurgePosition};
 use crate::fields::Field;

@@ -2,7 +2,7 @@
 
 mod matching;
 
-use rung_proto::api::Purge;
+use rung_api::Purge;
 
 use crate::cache::parts;
 use crate::store::Page;

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use rung_proto::api::SqlSession;
+use rung_api::SqlSession;
 use rung_shard::WriterHold;
 
 use crate::backend::{Call, Open, Operation};

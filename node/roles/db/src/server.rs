@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use rung_api::SqlSession;
+use rung_api::soft::PoolKind;
 use rung_net::{Listener, PoolConfig, Service, WorkerPool};
 use rung_postgres::CancelKey;
 use rung_proto::NodeId;
-use rung_proto::api::SqlSession;
 use rung_proto::format::FORMAT;
-use rung_proto::soft::PoolKind;
 use rung_shard::{Directory, Shard};
 use rung_transport::{Mesh, MeshStream, PeerIdentity, StreamKind};
 use socket2::{SockRef, TcpKeepalive};
@@ -402,7 +402,7 @@ impl Server {
     }
 
     /// Where the queries of this node's clients ran, for each database that reads from replicas.
-    pub fn replica_reads(&self, node: &str) -> Vec<rung_proto::api::ReplicaReads> {
+    pub fn replica_reads(&self, node: &str) -> Vec<rung_api::ReplicaReads> {
         let all = self.shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter().filter_map(|(database, it)| it.replicas.report(node, database)).collect()
     }

@@ -5,7 +5,7 @@ mod caa;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use rung_proto::api::{DnsRecord, Finding, Severity};
+use rung_api::{DnsRecord, Finding, Severity};
 
 use crate::host_name::{absolute, is_within, matches, relative};
 use crate::inherit::{delegates, directs_traffic};

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::IpAddr;
 
-use rung_proto::api::DcLocation;
+use rung_api::DcLocation;
 
 pub use self::mmdb::{CompiledMmdb, MmdbError, compile_mmdb};
 pub use self::ranking::failover_order;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::DnsRecord;
+use rung_api::DnsRecord;
 
 use crate::host_name::{absolute, ancestors, is_within, matches, relative};
 use crate::zones::Zone;

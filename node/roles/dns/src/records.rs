@@ -12,7 +12,7 @@ mod types;
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::DnsRecord;
+use rung_api::DnsRecord;
 
 pub use self::diff::diff;
 pub use self::error::{Omission, RecordError, ZoneFileError};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use rung_proto::api::DnsRecord;
+use rung_api::DnsRecord;
 
 use crate::locations::Locations;
 use crate::name::{self, NameError};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use rung_api::soft::BucketStatus;
 use rung_bucket::BucketError;
-use rung_proto::soft::BucketStatus;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::{ReadLevel, Shard};
 use tokio::sync::{OwnedMutexGuard, watch};

@@ -2,10 +2,10 @@
 //!
 //! Keys are looked up by name, and no job is parsed, so the cost does not depend on other keys.
 
+use rung_api::backlog::{Keys, Layout, Library, MAX_NAME_BYTES, MAX_NAMES, Sample};
+use rung_api::soft::QueueStatus;
 use rung_cache::stream::Stream;
 use rung_cache::{Collection, Hash, Key, Object, Set, SortedSet, Store, Value};
-use rung_proto::backlog::{Keys, Layout, Library, MAX_NAME_BYTES, MAX_NAMES, Sample};
-use rung_proto::soft::QueueStatus;
 
 /// Workers move due jobs into their queues themselves, so one starts this much earlier.
 const LEAD_MS: f64 = 30_000.0;

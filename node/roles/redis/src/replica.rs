@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rung_api::backlog::{Layout, Sample};
+use rung_api::soft::RedisStatus;
 use rung_heap::StoreSize;
 use rung_journal::{JournalError, Limits, Writer};
-use rung_proto::backlog::{Layout, Sample};
-use rung_proto::soft::RedisStatus;
 use rung_resp::Primary;
 use rung_runtime::ChildSpec;
 use rung_shard::{Shard, ShardError};

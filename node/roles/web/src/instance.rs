@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rung_proto::soft::{InstanceState, InstanceStatus};
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rustix::process::Signal;
 use tokio::sync::{oneshot, watch};

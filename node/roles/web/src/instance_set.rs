@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use rung_proto::soft::InstanceState;
+use rung_api::soft::InstanceState;
 use rung_proto::{Digest, InstanceId};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::{oneshot, watch};

@@ -13,7 +13,7 @@ mod fail_fast;
 
 use std::time::Duration;
 
-use rung_proto::soft::InstanceState;
+use rung_api::soft::InstanceState;
 
 /// Milliseconds on the caller's monotonic clock.
 pub type Millis = u64;

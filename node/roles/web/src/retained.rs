@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rung_proto::soft::UnsavedFiles;
+use rung_api::soft::UnsavedFiles;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::adopt::{AdoptError, adopt};

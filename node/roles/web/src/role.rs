@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_bundle::{Owner, Store};
 use rung_isolation::Isolator;
 use rung_proto::run::RunStatus;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Code, Digest, Failure, InstanceId};
 use rung_runtime::{ChildSpec, TaskSet};
 use rung_transport::MeshStream;

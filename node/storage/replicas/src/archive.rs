@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::ArchiveSetting;
 use rung_pages::archive::ArchiveId;
-use rung_proto::api::ArchiveSetting;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::Shard;
 

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use rung_api::soft::CopyState;
+use rung_api::{BackupDone, RestoreDone};
 use rung_control_plane::State;
 use rung_control_plane::databases::copies;
 use rung_control_plane::state::Scheduling;
-use rung_proto::api::{BackupDone, RestoreDone};
-use rung_proto::soft::CopyState;
 use rung_proto::{Code, Failure, GroupId, NodeId};
 use rung_shard::{Cancel, ReadLevel, Shard, ShardError};
 use rung_sql::Executor;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rung_api::soft::NodeSoftState;
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_proto::GroupId;
-use rung_proto::soft::NodeSoftState;
 
 use crate::reconcile::Observed;
 use crate::tell::matters;

@@ -1,12 +1,12 @@
 //! What `ctl doctor` says of the copies of databases.
 
+use rung_api::soft::{CopyState, CopyStatus, ScrubStatus};
+use rung_api::{DatabaseArchive, Finding, Severity};
 use rung_control_plane::databases::recovery;
 use rung_control_plane::lifecycle::lost_members;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
-use rung_proto::api::{DatabaseArchive, Finding, Severity};
-use rung_proto::soft::{CopyState, CopyStatus, ScrubStatus};
 
 use crate::status;
 

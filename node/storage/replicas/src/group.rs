@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rung_api::soft::{CopyKind, CopyState};
 use rung_consensus::Group;
 use rung_control_plane::databases::{
     Blobs, MemberStep, Seen, Wanted, acting_witness, best_voters, copies, member_step,
@@ -12,7 +13,6 @@ use rung_control_plane::state::ShardRecord;
 use rung_control_plane::upgrade::preferred_primary;
 use rung_control_plane::{State, View};
 use rung_proto::NodeId;
-use rung_proto::soft::{CopyKind, CopyState};
 use rung_shard::Shard;
 
 const CHANGE: Duration = Duration::from_secs(10);

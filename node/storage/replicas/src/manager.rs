@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_api::NodeState;
+use rung_api::soft::CopyState;
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_proto::GroupId;
-use rung_proto::api::NodeState;
-use rung_proto::soft::CopyState;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -1,7 +1,7 @@
 //! How the copies on this node are, as `/metrics` tells it.
 
 use rung_admin::prometheus::{counter, gauge};
-use rung_proto::soft::{
+use rung_api::soft::{
     ArchiveStatus, CopyKind, CopyState, CopyStatus, NodeSoftState, ReplicaUse, ScrubStatus,
 };
 use rung_shard::ShardStatus;
@@ -27,7 +27,7 @@ pub fn copies(storage: &Storage, out: &mut String) {
         return;
     }
     let labels =
-        |copy: &rung_proto::soft::CopyStatus| (copy.database.clone(), copy.shard.to_string());
+        |copy: &rung_api::soft::CopyStatus| (copy.database.clone(), copy.shard.to_string());
     let mut state = gauge(
         out,
         "rung_db_copy_state",

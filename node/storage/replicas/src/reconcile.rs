@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use rung_api::soft::{CopyState, Shared};
 use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::databases::{Blobs, copies};
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_proto::NodeId;
-use rung_proto::soft::{CopyState, Shared};
 
 use crate::replicas::{ReplicaRecord, Storage};
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use rung_api::ArchiveSetting;
 use rung_consensus::GroupStatus;
 use rung_control_plane::lifecycle;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::storage::needs_replica;
 use rung_proto::Failure;
-use rung_proto::api::ArchiveSetting;
 use rung_proto::run::RunKind;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
 use rung_shard::{CopyState, Shard};
@@ -185,7 +185,7 @@ impl ReplicaActor {
         let is_expendable = has_peers && !needs_replica(host.id, wanted, &now.view);
         replica.shard.iter().for_each(|shard| shard.set_expendable(is_expendable));
         let damage = match &replica.problem {
-            Some((rung_proto::soft::CopyState::Broken, why)) => Some(why.clone()),
+            Some((rung_api::soft::CopyState::Broken, why)) => Some(why.clone()),
             _ => replica.shard.as_ref().and_then(Shard::damage),
         };
         if let Some(what) = damage {

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use rung_api::soft::{
+    ArchiveStatus, CopyState, CopyStatus, ScrubStatus, SealedCopy, first_generation,
+};
 use rung_backup::Backups;
 use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::state::StoreKind;
 use rung_host::Host;
 use rung_proto::GroupId;
-use rung_proto::soft::{
-    ArchiveStatus, CopyState, CopyStatus, ScrubStatus, SealedCopy, first_generation,
-};
 use rung_runtime::Inbox;
 use rung_shard::{Directory, Shard};
 use serde::{Deserialize, Serialize};

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rung_api::RestoreDone;
 use rung_control_plane::state::StoreKind;
 use rung_pages::{Options, PAGE_BYTES, PageStore, PagesError, Position};
-use rung_proto::api::RestoreDone;
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ReadLevel};
 use tokio::runtime::Handle;

@@ -1,11 +1,11 @@
 //! The shards of stores, as `ctl status` shows them.
 
+use rung_api::soft::{CopyKind, CopyState, ScrubStatus};
+use rung_api::{DatabaseArchive, DatabaseReplica, DatabaseShard, Engine};
 use rung_control_plane::databases::recovery;
 use rung_control_plane::lifecycle::ReplicaState;
 use rung_control_plane::state::{ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
-use rung_proto::api::{DatabaseArchive, DatabaseReplica, DatabaseShard, Engine};
-use rung_proto::soft::{CopyKind, CopyState, ScrubStatus};
 
 /// Every shard of every store of a kind.
 pub fn shards(kind: StoreKind, state: &State, view: &View) -> Vec<DatabaseShard> {

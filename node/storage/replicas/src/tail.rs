@@ -15,13 +15,13 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use rung_api::soft::CopyPosition;
+use rung_api::{Tail, TailPage};
 use rung_consensus::{Consensus, Position as LogPosition};
 use rung_control_plane::state::RetiredGroup;
 use rung_host::clock::now_ms;
 use rung_host::storage_health::DIVERGED;
 use rung_pages::{PagesError, Reader, Reading};
-use rung_proto::api::{Tail, TailPage};
-use rung_proto::soft::CopyPosition;
 use rung_proto::{Code, Failure, GroupId, NodeId};
 use rung_shard::{Former, FormerError};
 use rusqlite::backup::Backup;

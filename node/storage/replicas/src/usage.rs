@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use rung_api::soft::{CopyKind, CopyStatus, ReplicaUse};
 use rung_control_plane::databases::staging::staged_name;
 use rung_control_plane::state::{Scheduling, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::soft_state::Urgency;
 use rung_proto::GroupId;
-use rung_proto::soft::{CopyKind, CopyStatus, ReplicaUse};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use rung_shard::{Cancel, ReadLevel};
 

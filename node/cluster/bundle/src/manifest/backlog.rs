@@ -1,7 +1,7 @@
 //! `[worker.NAME] backlog`: where a worker's jobs are, if not in the app's AMQP queues.
 
+use rung_api::backlog::{Backlog, Keys, Layout, Library, MAX_NAME_BYTES, MAX_NAMES};
 use rung_proto::Role;
-use rung_proto::backlog::{Backlog, Keys, Layout, Library, MAX_NAME_BYTES, MAX_NAMES};
 use serde::Deserialize;
 
 use super::metrics::check_query;

@@ -1,6 +1,6 @@
 //! `[db]`: the app's database.
 
-use rung_proto::api::{Engine, Locale};
+use rung_api::{Engine, Locale};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 

@@ -1,4 +1,4 @@
-use rung_proto::api::{Engine, Locale};
+use rung_api::{Engine, Locale};
 
 use super::*;
 

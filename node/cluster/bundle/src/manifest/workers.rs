@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rung_proto::backlog::Backlog;
+use rung_api::backlog::Backlog;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 

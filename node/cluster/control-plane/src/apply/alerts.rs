@@ -1,6 +1,6 @@
 //! Commands about alerts.
 
-use rung_proto::api::{Alert, AlertResolution, Delivered, ReceiverFailure, ReceiverKind};
+use rung_api::{Alert, AlertResolution, Delivered, ReceiverFailure, ReceiverKind};
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};

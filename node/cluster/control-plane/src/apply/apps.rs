@@ -1,7 +1,7 @@
 //! Commands about apps, their releases and their instances.
 
+use rung_api::Purge;
 use rung_bundle::CacheScope;
-use rung_proto::api::Purge;
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
 use super::{Attempt, processes, refuse, runs};

@@ -1,7 +1,7 @@
 //! Commands about off-site backups and restored apps.
 
+use rung_api::PendingRetention;
 use rung_proto::Failure;
-use rung_proto::api::PendingRetention;
 
 use super::Attempt;
 use crate::state::command::BackupCommand;

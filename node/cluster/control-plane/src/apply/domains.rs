@@ -1,6 +1,6 @@
 //! Records of domains. What is in them was checked by the node that read them.
 
-use rung_proto::api::{DnsChange, DnsRecord};
+use rung_api::{DnsChange, DnsRecord};
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};

@@ -1,6 +1,6 @@
 //! Commands that start operations and move them on.
 
-use rung_proto::api::{OperationState, StepState};
+use rung_api::{OperationState, StepState};
 use rung_proto::{Code, Failure, OperationId};
 
 use super::{Attempt, refuse, retention};

@@ -1,6 +1,6 @@
 //! Commands about operators.
 
-use rung_proto::api::Operator;
+use rung_api::Operator;
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};

@@ -93,7 +93,7 @@ fn recovery_of(shard: &mut ShardRecord, generation: u64) -> Result<&mut Recovery
 }
 
 /// The new group takes the place of the old one.
-fn retire(shard: &mut ShardRecord, recovery: &RecoveryRecord, fork: rung_proto::soft::SealedCopy) {
+fn retire(shard: &mut ShardRecord, recovery: &RecoveryRecord, fork: rung_api::soft::SealedCopy) {
     shard.retired.push(RetiredGroup { group: shard.group, generation: shard.generation, fork });
     let excess = shard.retired.len().saturating_sub(MAX_RETIRED);
     shard.retired.drain(..excess);

@@ -1,7 +1,7 @@
 //! Commands about runs and cron jobs.
 
+use rung_api::FinishedRun;
 use rung_bundle::Manifest;
-use rung_proto::api::FinishedRun;
 use rung_proto::run::{RunKind, RunResult};
 use rung_proto::{Code, Failure, InstanceId, OperationId};
 

@@ -1,6 +1,6 @@
 use proptest::prelude::*;
+use rung_api::{OperationState, StepState};
 use rung_bundle::Instances;
-use rung_proto::api::{OperationState, StepState};
 use rung_proto::{Code, Incarnation, InstanceId, NodeId, OperationId, Role, encoding};
 
 use crate::apply::Machine;

@@ -6,7 +6,7 @@ pub mod schedule;
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::IssuedCertificate;
+use rung_api::IssuedCertificate;
 
 use crate::state::{CertificateRecord, State};
 pub use orders::{ManagedNames, Order, Windows, due, merged_companions, trouble};

@@ -7,7 +7,7 @@ mod staging;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::soft::CopyKind;
+use rung_api::soft::CopyKind;
 use rung_proto::{GroupId, NodeId, Role};
 
 use crate::queries::databases::{SETTLED_MS, acting_witness, copies};

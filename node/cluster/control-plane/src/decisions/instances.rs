@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_proto::NodeId;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 
 use crate::decisions::scheduler::processes::{Group, Layout};
 use crate::decisions::{projects, rollout};

@@ -12,8 +12,8 @@ mod comparison;
 
 use std::collections::BTreeSet;
 
+use rung_api::{LogMatch, StepState};
 use rung_bundle::Manifest;
-use rung_proto::api::{LogMatch, StepState};
 use rung_proto::outcome::{Outcome, route_name};
 use rung_proto::trials::Arm;
 use rung_proto::{Code, Failure, InstanceId, OperationId};

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::NodeState;
+use rung_api::NodeState;
 use rung_proto::run::{RunKind, RunOutcome, RunPhase, RunResult};
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};
 

@@ -3,8 +3,8 @@
 //! The app stops first, so that the files are final. The release run then fills the volume before
 //! it migrates anything.
 
+use rung_api::soft::UnsavedFiles;
 use rung_bundle::Manifest;
-use rung_proto::soft::UnsavedFiles;
 use rung_proto::{Code, Failure, NodeId};
 
 use super::STEP_MS;

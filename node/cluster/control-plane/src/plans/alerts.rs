@@ -1,6 +1,6 @@
 //! Plans for the receivers, rules and silences of alerts. No message quotes an endpoint.
 
-use rung_proto::api::{
+use rung_api::{
     AlertChange, AlertEndpoint, AlertMatcher, AlertRule, MailEndpoint, MailTls, RuleSettings,
     Silence, Threshold,
 };

@@ -1,7 +1,7 @@
 //! Plans for apps: roll back, variables, scale, remove.
 
+use rung_api::Purge;
 use rung_bundle::Manifest;
-use rung_proto::api::Purge;
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, Prepared, STEP_MS, databases, find_app, no_candidate, runs};

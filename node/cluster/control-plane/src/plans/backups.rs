@@ -1,6 +1,6 @@
 //! Plans for off-site backups, and for resuming restored apps.
 
-use rung_proto::api::BackupChange;
+use rung_api::BackupChange;
 use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared, find_app};

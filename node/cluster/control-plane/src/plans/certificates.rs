@@ -1,6 +1,6 @@
 //! Plans for certificates.
 
-use rung_proto::api::{CertificateChange, IssuedCertificate};
+use rung_api::{CertificateChange, IssuedCertificate};
 use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::{ShardChange, TableSpread};
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
+use rung_api::{ShardChange, TableSpread};
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::database_settings::check_majority;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::Consent;
+use rung_api::Consent;
 use rung_proto::{Code, Failure, Prefix, Role};
 
 use super::{Planned, STEP_MS, drain_step_ms, no_candidate, node_subject, recovery};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::DatabaseUpgrade;
+use rung_api::DatabaseUpgrade;
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::databases::{database_subject, find_database, find_shard};

@@ -1,6 +1,6 @@
 //! Plans for databases: create one, make another copy the primary.
 
-use rung_proto::api::{ArchiveSetting, Consent, Engine, Locale};
+use rung_api::{ArchiveSetting, Consent, Engine, Locale};
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, find_node, recovery};

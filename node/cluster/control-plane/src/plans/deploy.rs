@@ -1,7 +1,7 @@
 //! The plan of a deploy: build, create the stores, run the release command, and roll out.
 
+use rung_api::ReleaseSource;
 use rung_bundle::Manifest;
-use rung_proto::api::ReleaseSource;
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
 
@@ -71,7 +71,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     steps.extend(adopting.map(|app| adoption::resume(app, number, state)));
     let is_postgres =
         state.database(&app).map(|it| it.kind.engine()).or(manifest.db.and_then(|it| it.engine))
-            == Some(rung_proto::api::Engine::Postgres);
+            == Some(rung_api::Engine::Postgres);
     if manifest.web.serve == Some(rung_bundle::Serve::Nearest)
         && (is_postgres || manifest.redis.is_some())
     {

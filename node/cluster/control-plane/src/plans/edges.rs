@@ -1,6 +1,6 @@
 //! Plans for what the world sees of apps: records of domains, and what edges keep.
 
-use rung_proto::api::{DnsChange, Purge};
+use rung_api::{DnsChange, Purge};
 use rung_proto::{Code, Failure};
 
 use super::{Planned, STEP_MS, find_app};
@@ -53,8 +53,8 @@ pub(super) fn records(domain: &str, change: &DnsChange, state: &State) -> Result
 
 #[cfg(test)]
 mod tests {
+    use rung_api::{Change, DnsRecord, OperationState};
     use rung_proto::NodeId;
-    use rung_proto::api::{Change, DnsRecord, OperationState};
 
     use super::*;
     use crate::apply::Machine;

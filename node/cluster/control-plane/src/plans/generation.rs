@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::Consent;
-use rung_proto::soft::LogPlace;
+use rung_api::Consent;
+use rung_api::soft::LogPlace;
 use rung_proto::{Code, Failure, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::{DcLocation, GeoDatabase};
+use rung_api::{DcLocation, GeoDatabase};
 use rung_proto::{Code, Failure};
 
 use super::Planned;

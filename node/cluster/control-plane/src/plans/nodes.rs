@@ -1,6 +1,6 @@
 //! Plans for nodes: drain, cordon, remove.
 
-use rung_proto::api::Consent;
+use rung_api::Consent;
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, drain_step_ms, find_node, no_candidate, node_subject};

@@ -1,6 +1,6 @@
 //! Plans for adding and removing operators.
 
-use rung_proto::api::{Grant, Operator, OperatorChange, OperatorRole};
+use rung_api::{Grant, Operator, OperatorChange, OperatorRole};
 use rung_proto::{Code, Failure};
 
 use super::Planned;

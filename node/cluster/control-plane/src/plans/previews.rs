@@ -1,7 +1,7 @@
 //! Previews: apps that are removed with their data some time after their last deploy.
 
+use rung_api::Change;
 use rung_bundle::Manifest;
-use rung_proto::api::Change;
 use rung_proto::{Code, Failure};
 
 use crate::plans::{Prepared, plan};

@@ -1,6 +1,6 @@
 //! The plan of a new generation of a database whose majority is lost.
 
-use rung_proto::api::Consent;
+use rung_api::Consent;
 use rung_proto::{Code, Failure, NodeId};
 
 use super::databases::{find_database, find_shard, shard_subject};

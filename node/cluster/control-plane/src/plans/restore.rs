@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::Purge;
 use rung_bundle::Manifest;
-use rung_proto::api::Purge;
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
 

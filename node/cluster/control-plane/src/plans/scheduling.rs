@@ -1,6 +1,6 @@
 //! Plans for pools, replica counts and rebalancing.
 
-use rung_proto::api::Rebalance;
+use rung_api::Rebalance;
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::databases::{database_subject, find_database};

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use rung_proto::api::{Secondary, SecondaryChange, TsigSecret};
+use rung_api::{Secondary, SecondaryChange, TsigSecret};
 use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared};

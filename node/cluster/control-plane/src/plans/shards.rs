@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::ShardChange;
+use rung_api::ShardChange;
 use rung_proto::{Code, Failure};
 
 use super::databases::{database_subject, find_database, find_shard};

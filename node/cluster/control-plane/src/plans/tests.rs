@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use rung_proto::api::{Change, OperationState};
+use rung_api::{Change, OperationState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use rung_proto::api::{Binary, UpgradeRequest};
+use rung_api::{Binary, UpgradeRequest};
 use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use super::{Planned, STEP_MS, drain_step_ms, find_node, node_subject};

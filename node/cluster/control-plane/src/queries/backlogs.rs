@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::backlog::{Backlog, BacklogStatus, Sample};
+use rung_api::soft::QueueStatus;
+use rung_api::{Finding, Severity};
 use rung_proto::NodeId;
-use rung_proto::api::{Finding, Severity};
-use rung_proto::backlog::{Backlog, BacklogStatus, Sample};
-use rung_proto::soft::QueueStatus;
 
 use super::view::View;
 use crate::state::{AppRecord, State, StoreKind};

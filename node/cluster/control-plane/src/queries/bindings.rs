@@ -1,7 +1,7 @@
 //! The credentials that a release requests and that an app has.
 
+use rung_api::Change;
 use rung_bundle::Manifest;
-use rung_proto::api::Change;
 use rung_proto::{Code, Failure, Role};
 
 use crate::state::State;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::TierCapacity;
-use rung_proto::soft::NodeSoftState;
+use rung_api::TierCapacity;
+use rung_api::soft::NodeSoftState;
 use rung_proto::{NodeId, Role};
 
 use crate::queries::cpu::{self, RoleUse};

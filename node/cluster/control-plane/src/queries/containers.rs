@@ -1,7 +1,7 @@
 //! The nodes on which containers may be placed.
 
+use rung_api::{Finding, Severity};
 use rung_bundle::Manifest;
-use rung_proto::api::{Finding, Severity};
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::queries::operators::can_run_apps;

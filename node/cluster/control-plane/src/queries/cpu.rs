@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use rung_proto::soft::NodeSoftState;
+use rung_api::soft::NodeSoftState;
 use rung_proto::{NodeId, Role};
 
 use crate::queries::view::View;

@@ -15,7 +15,7 @@ mod votes;
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::{CopyKind, CopyStatus};
+use rung_api::soft::{CopyKind, CopyStatus};
 use rung_proto::{NodeId, Role};
 
 use crate::queries::lifecycle::ReplicaState;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::soft::{CopyKind, Shared};
+use rung_api::soft::{CopyKind, Shared};
 use rung_proto::{GroupId, NodeId};
 
 use crate::state::State;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::{StoreInfo, StoreState};
-use rung_proto::soft::{CopyState, CopyStatus};
+use rung_api::soft::{CopyState, CopyStatus};
+use rung_api::{StoreInfo, StoreState};
 use rung_proto::{GroupId, NodeId};
 
 use crate::queries::databases::{SETTLED_MS, copies};

@@ -2,8 +2,8 @@
 //!
 //! `rung_admin::access` lists the right that each request needs.
 
+use rung_api::{Finding, Grant, Operator, OperatorRole, Severity};
 use rung_bundle::Manifest;
-use rung_proto::api::{Finding, Grant, Operator, OperatorRole, Severity};
 use rung_proto::{Code, Digest, Failure, Role};
 
 use crate::queries::view::View;

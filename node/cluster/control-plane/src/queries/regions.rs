@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::{Finding, Severity};
 use rung_bundle::CacheScope;
-use rung_proto::api::{Finding, Severity};
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::progress::Progress;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::soft::NodeSoftState;
+use rung_api::{Change, Finding, Operator, Severity};
 use rung_bundle::Manifest;
-use rung_proto::api::{Change, Finding, Operator, Severity};
-use rung_proto::soft::NodeSoftState;
 use rung_proto::{Code, Failure};
 
 use crate::queries::operators::can_run_apps;

@@ -1,8 +1,8 @@
 //! Private services: which apps call them, and the checks that keep both sides consistent.
 
+use rung_api::{Finding, Operator, Severity};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::Service;
-use rung_proto::api::{Finding, Operator, Severity};
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::state::State;

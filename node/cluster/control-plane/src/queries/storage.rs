@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::soft::{CopyState, StorageFault};
 use rung_proto::NodeId;
-use rung_proto::soft::{CopyState, StorageFault};
 
 use crate::queries::lifecycle::last_voters;
 use crate::queries::view::View;

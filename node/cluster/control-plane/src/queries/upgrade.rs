@@ -3,8 +3,8 @@
 //! The operation is the only state. Placement, primaries and DNS derive the node to avoid from
 //! its current step, so a failed or canceled upgrade leaves nothing to clean up.
 
-use rung_proto::api::{Binary, StepState, UpgradePhase};
-use rung_proto::soft::CopyKind;
+use rung_api::soft::CopyKind;
+use rung_api::{Binary, StepState, UpgradePhase};
 use rung_proto::{GroupId, NodeId, OperationId, Role};
 
 use crate::queries::view::View;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::NodeState;
-use rung_proto::soft::{
+use rung_api::NodeState;
+use rung_api::soft::{
     ArchiveStatus, CopyKind, CopyState, CopyStatus, InstanceState, InstanceStatus, Shared,
 };
 use rung_proto::{GroupId, InstanceId, NodeId, Role};

@@ -1,6 +1,6 @@
 //! The status of volumes, and the nodes to which they bind processes.
 
-use rung_proto::soft::VolumeStatus;
+use rung_api::soft::VolumeStatus;
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::queries::databases::node_removal;

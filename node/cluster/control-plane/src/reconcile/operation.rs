@@ -11,7 +11,7 @@ mod progress;
 mod split;
 mod upgrade;
 
-use rung_proto::api::StepState;
+use rung_api::StepState;
 use rung_proto::{Code, Failure};
 
 use crate::decisions::databases::recovery;

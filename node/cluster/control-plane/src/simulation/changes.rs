@@ -1,11 +1,11 @@
 //! A generator for every kind of change.
 
-use rung_proto::Digest;
-use rung_proto::api::{
+use rung_api::{
     AlertChange, AlertMatcher, ArchiveSetting, BackupChange, Binary, CertificateChange, Consent,
     DatabaseUpgrade, DcLocation, DnsChange, DnsRecord, Engine, GeoDatabase, Locale, OperatorChange,
     Purge, Rebalance, SecondaryChange, ShardChange, TsigSecret, UpgradeRequest,
 };
+use rung_proto::Digest;
 use serde_json::json;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Random faults and changes from a seed.
 
+use rung_api::OperationState;
 use rung_proto::Digest;
-use rung_proto::api::OperationState;
 
 use super::operations::{Asked, deploy, deploy_with_workers, plain, scale_workers, set_env};
 use super::*;

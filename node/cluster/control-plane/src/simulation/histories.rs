@@ -4,8 +4,8 @@
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
 
+use rung_api::OperationState;
 use rung_proto::Digest;
-use rung_proto::api::OperationState;
 
 use super::changes::{self, APPS, Arguments, BAD_RELEASE, KEY};
 use super::invariants::{Checker, permits_loss};

@@ -1,7 +1,7 @@
 //! What must hold in every history. The checks use the model, not the code under test.
 
+use rung_api::{BackupChange, Consent, DatabaseUpgrade, OperationState};
 use rung_proto::Code;
-use rung_proto::api::{BackupChange, Consent, DatabaseUpgrade, OperationState};
 
 use super::changes::APPS;
 use super::stores::{Group, Writes, shards};

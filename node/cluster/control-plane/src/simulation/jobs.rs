@@ -1,8 +1,8 @@
 //! The work that modelled nodes do for operations: restores, upgrades and moves of volumes.
 
+use rung_api::UpgradePhase;
+use rung_api::soft::RestoreStatus;
 use rung_proto::Code;
-use rung_proto::api::UpgradePhase;
-use rung_proto::soft::RestoreStatus;
 
 use super::stores::Group;
 use super::*;

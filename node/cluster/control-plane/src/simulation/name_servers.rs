@@ -1,7 +1,7 @@
 //! The numbers of name servers while the role moves, and what plans report for the registrar.
 
+use rung_api::{Change, OperationState};
 use rung_proto::Role;
-use rung_proto::api::{Change, OperationState};
 
 use super::operations::deploy;
 use super::*;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::{Change, OperationState, StepState};
 use rung_bundle::Instances;
 use rung_proto::Role;
-use rung_proto::api::{Change, OperationState, StepState};
 
 use super::*;
 use crate::plans::Verifiers;

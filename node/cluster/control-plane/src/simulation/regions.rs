@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::{Change, OperationState};
 use rung_bundle::{CacheScope, Consistency};
-use rung_proto::api::{Change, OperationState};
 use rung_proto::{Digest, NodeId};
 
 use super::changes::verifiers;

@@ -1,7 +1,7 @@
 //! Workers that the autoscaler scales in may finish their jobs, unless an operation needs them
 //! to stop.
 
-use rung_proto::api::OperationState;
+use rung_api::OperationState;
 
 use super::operations::{Asked, deploy_with_workers, plain, scale_workers, set_env};
 use super::*;

@@ -3,8 +3,8 @@
 mod growth;
 mod setup;
 
+use rung_api::Rebalance;
 use rung_proto::Code;
-use rung_proto::api::Rebalance;
 
 use self::setup::Cluster;
 use super::*;
@@ -197,7 +197,7 @@ fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
     world.grow(6, 1);
     world.converge();
     assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
-    let transient = |app| rung_proto::soft::QueueStatus {
+    let transient = |app| rung_api::soft::QueueStatus {
         app: format!("app{app}"),
         ready: 1,
         transient: true,

@@ -1,7 +1,7 @@
 //! Replication groups. They change their members by the real decisions, at random speeds, and
 //! track which writes each replica holds.
 
-use rung_proto::soft::{
+use rung_api::soft::{
     ArchiveStatus, BucketStatus, CopyKind, CopyPosition, CopyState, CopyStatus, LoadedSettings,
     LogPlace, PostgresServer, ReplicaUse, SealedCopy, ShardStatus, VolumeStatus,
 };

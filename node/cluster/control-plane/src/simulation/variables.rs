@@ -1,6 +1,6 @@
 //! A change of variables that makes the app crash is rolled back.
 
-use rung_proto::api::OperationState;
+use rung_api::OperationState;
 
 use super::operations::{deploy, set_env};
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{
+use rung_api::{
     Alert, AlertRule, FiringAlert, ReceiverFailure, ReceiverKind, RuleSettings, Silence,
 };
 use serde::{Deserialize, Serialize};

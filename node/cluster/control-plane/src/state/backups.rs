@@ -1,6 +1,6 @@
 //! The setup of off-site backups.
 
-use rung_proto::api::{BackupTarget, PendingRetention, TrialRestore};
+use rung_api::{BackupTarget, PendingRetention, TrialRestore};
 use serde::{Deserialize, Serialize};
 
 use super::{DatabaseRecord, State, VolumeRecord};

@@ -1,6 +1,6 @@
 //! Certificates that balancers show, and how the cluster gets them.
 
-use rung_proto::api::IssuedCertificate;
+use rung_api::IssuedCertificate;
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! The commands and jobs of Citus; see [`crate::queries::databases::postgres::citus`].
 
-use rung_proto::api::{KeyRequest, StepState, TableSpreadRequest};
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
+use rung_api::{KeyRequest, StepState, TableSpreadRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::state::PostgresRecord;

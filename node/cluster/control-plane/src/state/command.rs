@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use rung_bundle::Manifest;
-use rung_proto::api::{
+use rung_api::soft::SealedCopy;
+use rung_api::{
     ArchiveSetting, BackupTarget, CertificateAuthority, DnsChange, IssuedCertificate, Locale,
     Purge, TrialRestore,
 };
+use rung_bundle::Manifest;
 use rung_proto::format::{first_format, is_first_format};
 use rung_proto::run::RunResult;
-use rung_proto::soft::SealedCopy;
 use rung_proto::{
     Digest, Failure, GroupId, Incarnation, InstanceId, NodeId, OperationId, Prefix, Role,
 };
@@ -137,7 +137,7 @@ pub enum Command {
         id: String,
     },
     /// Adds or replaces an operator. An empty `created_by` stands for the proposer.
-    PutOperator(Box<rung_proto::api::Operator>),
+    PutOperator(Box<rung_api::Operator>),
     RemoveOperator {
         name: String,
     },
@@ -185,7 +185,7 @@ pub enum Command {
     SetReleaseSource {
         app: String,
         release: u32,
-        source: rung_proto::api::ReleaseSource,
+        source: rung_api::ReleaseSource,
     },
     /// Forgets a release that never became current.
     DropRelease {

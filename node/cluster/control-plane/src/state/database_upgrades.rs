@@ -1,8 +1,8 @@
 //! The commands and steps of major version upgrades and of moves to PostgreSQL; see
 //! [`crate::queries::databases::postgres::upgrade`].
 
+use rung_api::StepState;
 use rung_proto::NodeId;
-use rung_proto::api::StepState;
 use serde::{Deserialize, Serialize};
 
 use crate::state::command::{Command, DatabaseCommand};

@@ -1,7 +1,7 @@
 //! Operations: changes with an id, a plan, steps and a result, kept in the
 //! control log.
 
-use rung_proto::api::{self, OperationState, StepState};
+use rung_api::{OperationState, StepState};
 use rung_proto::run::RunKind;
 use rung_proto::{Failure, InstanceId, NodeId, OperationId, Role};
 use serde::{Deserialize, Serialize};
@@ -265,16 +265,16 @@ impl OperationRecord {
     }
 
     /// As a person sees it.
-    pub fn to_api(&self) -> api::Operation {
+    pub fn to_api(&self) -> rung_api::Operation {
         let undo: &[StepRecord] = if self.undoing { &self.compensation } else { &[] };
         let steps = self.steps.iter().chain(undo);
-        api::Operation {
+        rung_api::Operation {
             id: self.id,
             kind: self.kind.clone(),
             summary: self.summary.clone(),
             state: self.state,
             steps: steps
-                .map(|step| api::Step {
+                .map(|step| rung_api::Step {
                     name: step.name.clone(),
                     state: step.state,
                     note: step.note.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{ReleaseOutcome, ReleaseSource, ReleaseSummary};
+use rung_api::{ReleaseOutcome, ReleaseSource, ReleaseSummary};
 use serde::{Deserialize, Serialize};
 
 use crate::state::AppRecord;

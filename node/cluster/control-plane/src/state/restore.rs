@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::{BackupTarget, StepState};
 use rung_proto::Digest;
-use rung_proto::api::{BackupTarget, StepState};
 use serde::{Deserialize, Serialize};
 
 use crate::state::command::{BackupCommand, Command};

@@ -1,6 +1,6 @@
 //! Runs and cron jobs.
 
-use rung_proto::api::FinishedRun;
+use rung_api::FinishedRun;
 use rung_proto::run::{RunKind, RunResult};
 use rung_proto::{Incarnation, InstanceId, NodeId, OperationId};
 use serde::{Deserialize, Serialize};

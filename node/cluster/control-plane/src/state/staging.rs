@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
 use rung_proto::{GroupId, Incarnation, NodeId, OperationId};
 use serde::{Deserialize, Serialize};
 

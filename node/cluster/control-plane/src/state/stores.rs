@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{ArchiveSetting, Engine, Locale};
-use rung_proto::soft::{CitusVersion, SealedCopy, first_generation};
+use rung_api::soft::{CitusVersion, SealedCopy, first_generation};
+use rung_api::{ArchiveSetting, Engine, Locale};
 use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::Secondary;
 use rung_proto::NodeId;
-use rung_proto::api::Secondary;
 use serde::{Deserialize, Serialize};
 
 use super::{State, Update};

@@ -1,6 +1,6 @@
 //! The steps of a rolling upgrade of `rungd`; see [`crate::queries::upgrade`].
 
-use rung_proto::api::Binary;
+use rung_api::Binary;
 use rung_proto::{GroupId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rung_proto::api::{
+use rung_api::{
     AppRun, CronJob, Finding, LogMatch, LogRecord, Operation, Operator, OperatorRole, Status, Top,
 };
 use rung_proto::{Code, Failure};

@@ -14,14 +14,15 @@ use rung_admin::{
     AdminConfig, AdminServer, Answer, Backend, Duplex, Limits, LogQuery, MetricsPort, RoleRequest,
     Verb, prometheus,
 };
-use rung_proto::api::{
+use rung_api::soft::{HostStatus, InstanceState};
+use rung_api::{
     App, AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
     Cluster, ClusterRecovered, Consent, ControlRole, CronJob, DatabaseReplica, DatabaseShard,
     Engine, EnvName, Event, FaultRequest, Finding, Instance, LogGap, LogLine, LogRecord, LogSearch,
     Node, NodeState, NodeTop, Operation, OperationState, RecoverRequest, RoleCount, Severity,
     Status, Step, StepState, Token, TokenCreated, TokenRequest, Top, TraceStep, Web,
 };
-use rung_proto::soft::{ActorStatus, HostStatus, InstanceState};
+use rung_proto::ActorStatus;
 use rung_proto::trace::TraceId;
 use rung_proto::{ClusterId, Code, Digest, Failure, InstanceId, NodeId, OperationId, Role};
 use serde_json::{Value, json};
@@ -235,7 +236,7 @@ fn instance(id: u64, node: &str, state: InstanceState) -> Instance {
 pub fn status() -> Status {
     let all = [Role::Control, Role::Dns, Role::Lb, Role::Web];
     Status {
-        version: rung_proto::api::VERSION,
+        version: rung_api::VERSION,
         cluster: Cluster {
             platforms: Vec::new(),
             name: "shop".to_owned(),
@@ -436,7 +437,7 @@ impl Backend for Fake {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    fn capacity(&self) -> Answer<'_, Vec<rung_proto::api::TierCapacity>> {
+    fn capacity(&self) -> Answer<'_, Vec<rung_api::TierCapacity>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 

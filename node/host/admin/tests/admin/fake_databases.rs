@@ -1,6 +1,6 @@
 //! The responses of the fake cluster's `db` role.
 
-use rung_proto::api::{
+use rung_api::{
     ArchiveContent, ArchiveRange, ArchiveRequest, ArchiveRestore, BackupDone, BackupRequest,
     DatabaseTop, DatabaseUrl, RestoreDone, ScrubRequested, ScrubStarted, SqlNode, StatementTop,
     Tail, TailPage, TailReplayed, TailRequest,

@@ -1,6 +1,6 @@
 //! The log searches of the fake cluster.
 
-use rung_proto::api::{LogMatch, LogRecord, LogSearch};
+use rung_api::{LogMatch, LogRecord, LogSearch};
 use rung_proto::{Failure, InstanceId};
 use tokio::sync::mpsc;
 

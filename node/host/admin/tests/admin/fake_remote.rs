@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rung_admin::{AdminServer, Answer, Limits, RemoteBackend, RemoteConfig};
-use rung_proto::api::{Grant, Operator, OperatorRole, OperatorToken};
+use rung_api::{Grant, Operator, OperatorRole, OperatorToken};
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 

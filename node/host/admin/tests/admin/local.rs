@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rung_admin::{AdminServer, Limits, peer};
-use rung_proto::api::{
+use rung_api::{
     Change, ChangeAnswer, ChangeRequest, Event, Operation, OperationState, Status, Token,
 };
 use rung_proto::{Code, Failure, OperationId};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rung_admin::{Limits, MetricsPort};
-use rung_proto::api::{OperationState, SessionLink, Status};
+use rung_api::{OperationState, SessionLink, Status};
 use rung_proto::{Code, Failure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

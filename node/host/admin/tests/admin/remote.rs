@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_admin::Limits;
-use rung_proto::api::{OperatorRole, OperatorToken};
+use rung_api::{OperatorRole, OperatorToken};
 use rung_proto::{Code, Failure, Role};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};

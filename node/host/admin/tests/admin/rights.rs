@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rung_admin::Limits;
 use rung_admin::access::{ROUTES, find_route};
-use rung_proto::api::{Change, OperatorRole, OperatorToken};
+use rung_api::{Change, OperatorRole, OperatorToken};
 
 use crate::fake::Script;
 use crate::fake_remote::RemoteNode;

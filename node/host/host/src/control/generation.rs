@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::soft::{LogPlace, first_generation};
 use rung_control_plane::generation::{Replica, Told};
-use rung_proto::soft::{LogPlace, first_generation};
 use rung_proto::{Code, Failure, Generation};
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use rung_api::{Finding, Severity};
 use rung_control_plane::{State, View};
-use rung_proto::api::{Finding, Severity};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 

@@ -1,10 +1,10 @@
 //! Ports that are closed, or that will be when a role needs them.
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::rules::rules;
 use rung_control_plane::state::Pin;
 use rung_control_plane::{State, View};
 use rung_proto::Role;
-use rung_proto::api::{Finding, Severity};
 
 use super::finding;
 use crate::{Node, PortOwner};

@@ -1,10 +1,10 @@
 //! The parts of alerts that need the cluster key or the leader.
 
+use rung_api::AlertEndpoint;
 use rung_control_plane::Command;
 use rung_control_plane::command::AlertCommand;
 use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::alert_purpose;
-use rung_proto::api::AlertEndpoint;
 use rung_proto::{Code, Failure, encoding};
 
 use super::LeaderRequests;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rung_api::{AlertEndpoint, BackupSecrets, TsigSecret};
 use rung_control_plane::State;
 use rung_control_plane::command::Environment;
 use rung_control_plane::plan::no_backups;
@@ -10,7 +11,6 @@ use rung_control_plane::sealed::Sealed;
 use rung_control_plane::secrets::{
     ACME_PURPOSE, BACKUP_PURPOSE, alert_purpose, certificate_purpose, env_purpose, tsig_purpose,
 };
-use rung_proto::api::{AlertEndpoint, BackupSecrets, TsigSecret};
 use rung_proto::{Code, Failure, encoding};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,9 @@
 //! bundle or an operation, which the node that received the request may not.
 
 use rung_admin::access::{self, Right};
+use rung_api::{Change, ChangeRequest, Operator, OperatorRole, Purge};
 use rung_control_plane::operators::{ACCESS_NOTE, forbidden_domain};
 use rung_control_plane::{Command, State, sandbox};
-use rung_proto::api::{Change, ChangeRequest, Operator, OperatorRole, Purge};
 use rung_proto::{Code, Digest, Failure};
 
 use super::LeaderRequests;

@@ -1,5 +1,6 @@
 //! Starts restores, and authorizes the nodes that carry out their steps.
 
+use rung_api::ChangeAnswer;
 use rung_control_plane::command::DatabaseCommand;
 use rung_control_plane::databases::staging::StagingCommand;
 use rung_control_plane::passwords::orphaned_roles;
@@ -7,7 +8,6 @@ use rung_control_plane::plan::{self, Prepared, no_backups};
 use rung_control_plane::restore::ForeignTarget;
 use rung_control_plane::secrets::{BACKUP_PURPOSE, env_purpose};
 use rung_control_plane::{Answer, Command, bindings};
-use rung_proto::api::ChangeAnswer;
 use rung_proto::{Failure, OperationId, encoding};
 
 use super::{LeaderRequests, internal};

@@ -1,8 +1,8 @@
 //! Retries of changes whose response was lost; see `rung_control_plane::idempotency`.
 
+use rung_api::{ChangeAnswer, ChangeRequest};
 use rung_control_plane::idempotency::{Decision, IdempotencyKey, KeyStatus};
 use rung_control_plane::{Command, State};
-use rung_proto::api::{ChangeAnswer, ChangeRequest};
 use rung_proto::{Code, Failure};
 
 use super::LeaderRequests;

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use rung_admin::prometheus::{counter, gauge};
+use rung_api::soft::LimitStatus;
 use rung_budget::Usage;
-use rung_proto::soft::LimitStatus;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::node::Node;

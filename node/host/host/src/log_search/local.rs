@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_api::{GapReason, LogMatch};
 use rung_logs::{Coverage, Filter, Follower, LogFiles, Newest};
 use rung_proto::Role;
-use rung_proto::api::{GapReason, LogMatch};
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::spawn_blocking;

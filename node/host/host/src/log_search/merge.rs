@@ -3,8 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 
 use futures_util::future::{join_all, try_join_all};
+use rung_api::{GapReason, LogGap, LogRecord, LogSearch};
 use rung_logs::Newest;
-use rung_proto::api::{GapReason, LogGap, LogRecord, LogSearch};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -106,7 +106,7 @@ impl Past {
 mod tests {
     use std::time::Duration;
 
-    use rung_proto::api::LogMatch;
+    use rung_api::LogMatch;
 
     use super::*;
 

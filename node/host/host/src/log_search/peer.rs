@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::api::{LogRecord, LogSearch};
+use rung_api::{LogRecord, LogSearch};
 use rung_proto::{NodeId, encoding};
 use rung_transport::MeshStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

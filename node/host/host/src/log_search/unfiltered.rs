@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use rung_api::GapReason;
 use rung_proto::NodeId;
-use rung_proto::api::GapReason;
 use tokio::sync::mpsc;
 
 use super::{CHANNEL, Item, MAX_LINES, Search, Sink, Stopped};

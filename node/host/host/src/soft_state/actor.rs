@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_proto::soft::NodeSoftState;
-use rung_proto::soft::patch::{self, Encoded};
+use rung_api::soft::NodeSoftState;
+use rung_api::soft::patch::{self, Encoded};
 use rung_proto::{Incarnation, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult, Timer};
 use rung_transport::{CallError, Lane};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rung_proto::api::{Finding, Severity};
+use rung_api::{Finding, Severity};
 
 use super::DIVERGED;
 use super::latency::Symptom;

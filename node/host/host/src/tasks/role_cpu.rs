@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use rung_api::soft::RoleCpu;
 use rung_proto::Role;
-use rung_proto::soft::RoleCpu;
 
 /// The time constant of the moving averages.
 const WINDOW: Duration = Duration::from_secs(30);

@@ -2,10 +2,10 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use rung_api::AlertEndpoint;
 use rung_control_plane::State;
 use rung_host::Host;
 use rung_host::protocol::{AlertEndpoints, LeaderAnswer, LeaderRequest};
-use rung_proto::api::AlertEndpoint;
 
 #[derive(Default)]
 pub(crate) struct Endpoints(Mutex<AlertEndpoints>);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_alerts::{Evaluator, Inputs, apps_to_examine, errors_query, has_quorum, traffic_query};
+use rung_api::{AlertRule, History};
 use rung_control_plane::state::AlertSettings;
 use rung_control_plane::{Command, State};
 use rung_host::control::ProposeFailure;
 use rung_proto::Failure;
-use rung_proto::api::{AlertRule, History};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::Alerting;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_alerts::{Notification, send};
+use rung_api::{AlertEndpoint, ReceiverKind};
 use rung_control_plane::State;
-use rung_proto::api::{AlertEndpoint, ReceiverKind};
 
 use crate::Alerting;
 use crate::delivery::record_failure;

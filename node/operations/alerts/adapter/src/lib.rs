@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
+use rung_api::Finding;
 use rung_control_plane::command::AlertCommand;
 use rung_control_plane::{State, View};
 use rung_history::Recorder;
 use rung_host::protocol::LeaderRequest;
 use rung_host::{Host, NodeRole};
 use rung_outbound::Environment;
-use rung_proto::api::Finding;
 use rung_proto::{Failure, Role};
 use rung_runtime::ChildSpec;
 

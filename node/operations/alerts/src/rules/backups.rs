@@ -1,7 +1,7 @@
 //! The rule `backup-behind`. It has one subject, since a failing target delays all stores.
 
+use rung_api::BackupProgress;
 use rung_control_plane::{State, View};
-use rung_proto::api::BackupProgress;
 
 use super::{Breach, Verdict, Verdicts};
 use crate::text::span;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rung_api::{AlertRule, History, HistoryQuery};
 use rung_control_plane::{State, View};
 use rung_proto::Role;
-use rung_proto::api::{AlertRule, History, HistoryQuery};
 
 use super::{Breach, Inputs, Verdict, Verdicts};
 

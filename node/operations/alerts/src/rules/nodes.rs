@@ -1,11 +1,11 @@
 //! Rules about nodes: `node-down`, `link-down`, `disk-filling`, `limit-reached`, `storage-fault`,
 //! and the end of `quorum-lost`.
 
+use rung_api::{AlertRule, NodeState};
 use rung_control_plane::links::CutLinks;
 use rung_control_plane::losses::FailureDomain;
 use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{State, View};
-use rung_proto::api::{AlertRule, NodeState};
 
 use super::{Breach, Verdict, Verdicts};
 

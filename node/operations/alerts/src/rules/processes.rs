@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_control_plane::instances::is_judged;
 use rung_control_plane::state::{AppRecord, InstanceRecord};
 use rung_control_plane::{State, View};
-use rung_proto::soft::{InstanceState, InstanceStatus};
 
 use super::{Breach, Verdict, Verdicts};
 

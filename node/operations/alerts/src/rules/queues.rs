@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::AlertRule;
+use rung_api::soft::{CopyState, QueueStatus};
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_proto::api::AlertRule;
-use rung_proto::soft::{CopyState, QueueStatus};
 
 use super::{Breach, Verdict, Verdicts};
 use crate::text::{one_line, span};

@@ -1,10 +1,10 @@
 //! The rules `store-down` and `role-down`.
 
+use rung_api::soft::CopyState;
 use rung_control_plane::rules::{owners, rules};
 use rung_control_plane::state::{DatabaseRecord, Pin, ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_proto::Role;
-use rung_proto::soft::CopyState;
 
 use super::{Breach, Verdict, Verdicts};
 

@@ -3,7 +3,7 @@
 use lettre::Message;
 use lettre::message::Mailbox;
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
-use rung_proto::api::MailEndpoint;
+use rung_api::MailEndpoint;
 
 use super::SendError;
 use crate::Notification;

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rung_api::{MailEndpoint, MailLogin, MailTls};
 use rung_outbound::Environment;
-use rung_proto::api::{MailEndpoint, MailLogin, MailTls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! Webhooks and mail, against the servers in [`super::servers`].
 
-use rung_proto::api::{Delivered, MailEndpoint, MailLogin, MailTls};
+use rung_api::{Delivered, MailEndpoint, MailLogin, MailTls};
 
 use super::servers::Server;
 use super::*;

@@ -1,6 +1,6 @@
 //! The rule `error-rate`, on histories with steps of 10 s.
 
-use rung_proto::api::{Gap, Marker, Series};
+use rung_api::{Gap, Marker, Series};
 use rung_proto::{Epoch, Role};
 
 use super::*;
@@ -50,7 +50,7 @@ fn a_failing_release_fires_after_two_steps_and_resolves_below_half_the_threshold
     assert_eq!(alert.summary, "95% of 200 requests to shop got a 5xx status (release 4)");
     assert_eq!((alert.started_ms, alert.release), (began_ms, Some(4)));
     let finding = crate::outages(world.state(), &world.view).pop().unwrap();
-    assert_eq!((&*finding.check, finding.severity), ("errors", rung_proto::api::Severity::Warning));
+    assert_eq!((&*finding.check, finding.severity), ("errors", rung_api::Severity::Warning));
     assert!(world.serve(STEPS, Some((100, 4))), "between the thresholds");
     assert!(world.serve(1, Some((100, 0))));
     assert!(!world.serve(1, Some((100, 0))));

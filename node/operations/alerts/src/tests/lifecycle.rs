@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use rung_api::{AlertMatcher, AlertRule, Delivered, Severity};
 use rung_control_plane::state::{MAX_FIRING_PER_RULE, MAX_RESOLVED_ALERTS};
-use rung_proto::api::{AlertMatcher, AlertRule, Delivered, Severity};
 
 use super::*;
 use crate::{Outbox, SendError, findings, list};

@@ -1,11 +1,11 @@
 //! The conditions of the rules, with their default settings.
 
+use rung_api::soft::{InstanceState, InstanceStatus, LimitStatus, QueueStatus};
+use rung_api::{AlertRule, BackupProgress, FinishedRun, IssuedCertificate};
 use rung_control_plane::state::{
     BackupRecord, CertificateRecord, CronRecord, DatabaseRecord, ReleaseRecord, StoreKind,
 };
-use rung_proto::api::{AlertRule, BackupProgress, FinishedRun, IssuedCertificate};
 use rung_proto::run::{RunOutcome, RunResult};
-use rung_proto::soft::{InstanceState, InstanceStatus, LimitStatus, QueueStatus};
 use rung_proto::{Digest, InstanceId};
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Changes of receivers, rules and silences.
 
+use rung_api::{AlertRule, MailEndpoint, MailLogin, MailTls, Threshold};
 use rung_proto::Code;
-use rung_proto::api::{AlertRule, MailEndpoint, MailLogin, MailTls, Threshold};
 
 use super::*;
 

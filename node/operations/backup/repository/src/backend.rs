@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::Path;
 
-use rung_proto::api::{BackupSecrets, BackupTarget};
+use rung_api::{BackupSecrets, BackupTarget};
 use rung_s3_client::{Attributes, Client, Config, ErrorKind, ListRequest, ReaderSource};
 
 use crate::directory::Directory;

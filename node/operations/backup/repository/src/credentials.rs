@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::BackupSecrets;
+use rung_api::BackupSecrets;
 
 use crate::{RecoveryKey, RepositoryError, Result};
 

@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rung_api::{BackupSecrets, BackupTarget};
 use rung_proto::ClusterId;
-use rung_proto::api::{BackupSecrets, BackupTarget};
 use tokio::sync::Mutex;
 
 use self::age::Encryptor;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rung_proto::api::BackupTarget;
+use rung_api::BackupTarget;
 use rung_proto::{Code, Failure};
 use rung_s3_client::{Client, Config};
 

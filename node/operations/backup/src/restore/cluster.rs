@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use rung_api::{ChangeAnswer, DnsChange, StepState};
 use rung_control_plane::command::CertificateCommand;
 use rung_control_plane::operation::{OperationRecord, Work};
 use rung_control_plane::reconcile::app_subject;
@@ -14,7 +15,6 @@ use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::control::ProposeFailure;
 use rung_host::protocol::RestoreRequest;
-use rung_proto::api::{ChangeAnswer, DnsChange, StepState};
 use rung_proto::{Code, Failure, OperationId};
 use rung_runtime::ChildSpec;
 use tokio::time::{Instant, sleep};

@@ -1,9 +1,9 @@
 //! Restores geo-DNS and the keys of secondary name servers.
 
+use rung_api::GeoDatabase;
 use rung_control_plane::Command;
 use rung_control_plane::command::{GeoCommand, SecondaryCommand};
 use rung_proto::Failure;
-use rung_proto::api::GeoDatabase;
 use rung_repository::Repository;
 
 use super::bundles;

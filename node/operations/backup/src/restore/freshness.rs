@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use rung_api::BackupProgress;
 use rung_control_plane::lifecycle::lost_nodes;
 use rung_control_plane::restore::utc;
-use rung_proto::api::BackupProgress;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use tokio::time::{Instant, sleep};

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use rung_api::BackupTarget;
 use rung_control_plane::state::StoreKind;
 use rung_host::data_dir::{DataDir, NodeFile, disk_failure};
 use rung_host::protocol::BackupSource;
-use rung_proto::api::BackupTarget;
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::{RecoveryKey, Repository, parse_credentials, parse_target};
 use rung_runtime::ChildSpec;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rung_api::soft::RestoreStatus;
 use rung_control_plane::restore::{RestoreTask, utc};
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
-use rung_proto::soft::RestoreStatus;
 use rung_proto::{Code, Failure, OperationId};
 use rung_repository::Repository;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};

@@ -1,6 +1,6 @@
 //! Markers are stored as series without values, so that they last as long as the metrics.
 
-use rung_proto::api::Marker;
+use rung_api::Marker;
 
 use crate::catalog::MARKER;
 use crate::key;

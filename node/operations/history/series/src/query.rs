@@ -7,7 +7,7 @@ mod range;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use rung_proto::api::{History, HistoryQuery, Marker};
+use rung_api::{History, HistoryQuery, Marker};
 use rung_proto::{Code, Failure, NodeId};
 
 use self::coverage::Coverage;

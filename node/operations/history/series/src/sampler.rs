@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use rung_api::Marker;
 use rung_proto::NodeId;
-use rung_proto::api::Marker;
 
 use crate::catalog::{Kind, LATENCY_BOUNDS, STORED, Source, Stored};
 use crate::exposition::{self, Line, Sample};

@@ -7,8 +7,8 @@ mod queries;
 use std::time::Duration;
 
 use proptest::test_runner::{Config, RngSeed};
+use rung_api::{History, HistoryQuery};
 use rung_proto::NodeId;
-use rung_proto::api::{History, HistoryQuery};
 use tempfile::TempDir;
 
 use crate::catalog::LATENCY_BOUNDS;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
-use rung_control_plane::{State, View};
-use rung_host::role::{json, unknown_request};
-use rung_proto::api::{
+use rung_api::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,
 };
+use rung_control_plane::{State, View};
+use rung_host::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
 use rung_resp::{Answer, Server, TopKey, slot};
 
@@ -20,7 +20,7 @@ use crate::{CacheRole, members};
 const TOP: usize = 10;
 const LOOK: Duration = Duration::from_secs(3);
 
-/// Answers a request; see `rung_proto::api` for what each is about.
+/// Answers a request; see `rung_api` for what each is about.
 ///
 /// # Errors
 /// When it cannot be answered here, or is none.

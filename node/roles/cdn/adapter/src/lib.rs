@@ -14,13 +14,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest, Verb};
+use rung_api::{CdnOrder, CdnWanted, Finding};
 use rung_cdn::{Cache, CacheConfig};
 use rung_control_plane::{State, View};
 use rung_host::limits::Usage;
 use rung_host::role::{json, unknown_request};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole};
-use rung_proto::api::{CdnOrder, CdnWanted, Finding};
 use rung_proto::{Failure, Incarnation, NodeId, Role};
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 

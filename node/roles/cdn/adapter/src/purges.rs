@@ -4,9 +4,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use rung_api::Purge;
 use rung_cdn::PurgePosition as Done;
 use rung_control_plane::state::{MAX_PURGES, PurgeRecord, State};
-use rung_proto::api::Purge;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
 use crate::CdnRole;

@@ -2,7 +2,7 @@ use std::future::poll_fn;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rung_proto::api::Purge;
+use rung_api::Purge;
 
 use super::*;
 use crate::cache::tests::{FOR_ALL, NOW, get, ok};

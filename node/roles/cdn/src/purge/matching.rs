@@ -1,7 +1,7 @@
 //! Comparisons of a purge with a stored response. Purging too much only costs a miss, so they
 //! are lenient.
 
-use rung_proto::api::{Purge, without_port};
+use rung_api::{Purge, without_port};
 
 use crate::fields::{Field, elements, values};
 

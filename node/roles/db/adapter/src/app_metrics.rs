@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use rung_admin::prometheus::gauge;
+use rung_api::{AppMetric, MetricValue};
 use rung_control_plane::State;
-use rung_proto::api::{AppMetric, MetricValue};
 use rung_proto::{Failure, Role};
 use rung_runtime::{Actor, ChildSpec, Context, Task, TaskResult};
 use tokio::sync::watch;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use rung_api::backlog::{Backlog, Sample};
+use rung_api::soft::QueueStatus;
 use rung_control_plane::state::StoreKind;
 use rung_host::backlogs::{self, Meter};
-use rung_proto::backlog::{Backlog, Sample};
-use rung_proto::soft::QueueStatus;
 use rung_runtime::{ChildSpec, Task};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 

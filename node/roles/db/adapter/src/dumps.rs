@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use rung_api::soft::{CopyKind, CopyState};
+use rung_api::{BackupDone, RestoreReport};
 use rung_host::data_dir::disk_failure;
 use rung_host::protocol::STREAM_DUMP;
 use rung_postgres_replicas::backup as postgres;
-use rung_proto::api::{BackupDone, RestoreReport};
-use rung_proto::soft::{CopyKind, CopyState};
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_runtime::TaskSet;
 use rung_storage::offsite::require_space;

@@ -5,13 +5,13 @@ mod budget;
 
 use std::collections::HashMap;
 
+use rung_api::soft::{LimitStatus, SessionUse};
+use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::Server;
 use rung_host::doctor::finding;
 use rung_host::limits::Usage;
-use rung_proto::api::{Finding, Severity};
-use rung_proto::soft::{LimitStatus, SessionUse};
 
 pub use self::actor::spec;
 use self::budget::Budget;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
+use rung_api::{
+    ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
+};
 use rung_control_plane::databases::postgres;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::role::{json, unknown_request};
 use rung_postgres_replicas::{archives, citus, migrate, settings};
-use rung_proto::api::{
-    ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
-};
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;
 
@@ -19,7 +19,7 @@ use crate::{DbRole, app_metrics, dumps, shards, top, url};
 
 const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Answers a request; see `rung_proto::api` for what each is about.
+/// Answers a request; see `rung_api` for what each is about.
 ///
 /// # Errors
 /// When it cannot be answered here, or is none.
@@ -157,10 +157,7 @@ pub fn is_server(role: &DbRole, database: &str) -> bool {
     state.database(database).is_some_and(|record| record.kind == StoreKind::Postgres)
 }
 
-async fn database_url(
-    role: &DbRole,
-    database: &str,
-) -> Result<rung_proto::api::DatabaseUrl, Failure> {
+async fn database_url(role: &DbRole, database: &str) -> Result<rung_api::DatabaseUrl, Failure> {
     if role.host.control.state().database(database).is_none() {
         let what = format!("there is no database {database}");
         return Err(Failure::new(Code::NotFound, what).next("`ctl db ls` lists them"));

@@ -3,10 +3,10 @@
 //! Redaction for operators relies on the form of these messages: the fourth word is the database,
 //! and whatever its clients chose follows the first colon.
 
+use rung_api::{Finding, Severity, SlowStatement, SqlSession};
 use rung_control_plane::state::StoreKind;
 use rung_host::clock::now_ms;
 use rung_host::doctor::finding;
-use rung_proto::api::{Finding, Severity, SlowStatement, SqlSession};
 
 use crate::{DbRole, top};
 

@@ -1,10 +1,10 @@
 //! `ctl doctor` warnings about shards that are nearly full or much larger than the others.
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::databases::shards_told;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
-use rung_proto::api::{Finding, Severity};
 use rung_sql::sharding::{SLOTS, SlotSet};
 
 /// A shard is uneven from this multiple of the other shards' mean size.

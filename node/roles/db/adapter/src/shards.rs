@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use rung_api::{
+    AdvisedStatement, HotKey, HotKeys, HotShardKey, HotShardKeys, KeyPlace, KeyRequest,
+    ShardAdvice, ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
+};
 use rung_control_plane::View;
 use rung_control_plane::databases::shards_told;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::Operator;
-use rung_proto::api::{
-    AdvisedStatement, HotKey, HotKeys, HotShardKey, HotShardKeys, KeyPlace, KeyRequest,
-    ShardAdvice, ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
-};
 use rung_proto::{Code, Failure, GroupId};
 use rung_sql::sharding::{Advice, Fate, Seen, ShardKey, SlotSet, Spread};
 use rung_sql::{SqlError, SqlState};

@@ -5,13 +5,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use rung_api::{DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop};
 use rung_control_plane::state::DatabaseRecord;
 use rung_db::Server;
 use rung_host::protocol::service;
 use rung_postgres_replicas::statements;
-use rung_proto::api::{
-    DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop,
-};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use rung_api::DatabaseUrl;
 use rung_host::{Host, PortSpec};
-use rung_proto::api::DatabaseUrl;
 
 use crate::DbRole;
 use crate::certificate::{self, Shown};

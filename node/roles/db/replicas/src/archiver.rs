@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::ArchiveSetting;
+use rung_api::soft::ArchiveStatus;
 use rung_postgres::{ArchiveOptions, Archived, Home, Problem, archive};
-use rung_proto::api::ArchiveSetting;
-use rung_proto::soft::ArchiveStatus;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
 

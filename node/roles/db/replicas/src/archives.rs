@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use rung_api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreReport};
 use rung_postgres::{Moments, moments, replay_archive};
-use rung_proto::api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreReport};
 use rung_proto::{Code, Failure};
 use tokio::task::spawn_blocking;
 

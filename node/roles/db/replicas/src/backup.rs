@@ -4,8 +4,8 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use rung_api::{BackupDone, RestoreDone, RestoreReport};
 use rung_host::Host;
-use rung_proto::api::{BackupDone, RestoreDone, RestoreReport};
 use rung_proto::{Code, Failure};
 
 use crate::Replicas;

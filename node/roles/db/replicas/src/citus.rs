@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use rung_api::{HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardInfo, Shards};
 use rung_control_plane::state::DatabaseRecord;
 use rung_db::{PostgresPlace, PostgresPlaces, shard_header};
 use rung_host::protocol::STREAM_POSTGRES;
 use rung_postgres::citus::{Login, Placements, Route, Schema, Session};
 use rung_postgres::{Connection, ServerSocket, connect_as_app};
-use rung_proto::api::{HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardInfo, Shards};
 use rung_proto::{Code, Failure, GroupId};
 use rung_transport::Traffic;
 use tokio::net::UnixStream;

@@ -1,12 +1,12 @@
 //! What `ctl doctor` reports about PostgreSQL installations, upgrades and locks.
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::databases::postgres as plan;
 use rung_control_plane::restore::utc;
 use rung_control_plane::state::DatabaseRecord;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_proto::Role;
-use rung_proto::api::{Finding, Severity};
 
 use crate::databases;
 

@@ -34,6 +34,7 @@ mod uploader;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rung_api::soft::CopyStatus;
 use rung_control_plane::State;
 use rung_control_plane::databases::postgres::upgrade::MOVE_PREFIX;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
@@ -41,7 +42,6 @@ use rung_db::PostgresPlaces;
 use rung_host::Host;
 use rung_host::protocol::service;
 use rung_postgres::{Acceptance, Home};
-use rung_proto::soft::CopyStatus;
 use rung_proto::{Failure, GroupId};
 use rung_runtime::ChildSpec;
 use rung_storage::Storage;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_api::soft::CitusVersion;
 use rung_control_plane::{State, View};
 use rung_postgres::{citus, installed};
 use rung_proto::GroupId;
-use rung_proto::soft::CitusVersion;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_api::ArchiveSetting;
+use rung_api::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
 use rung_backup::Target;
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::databases::{MemberStep, postgres as plan};
@@ -18,8 +20,6 @@ use rung_postgres::{
     PositionProbe, Problem, Question, Report, RequestError, ServerConfig, ServerHandle,
     ServerSettings, Term, UploadStatus, coordinator,
 };
-use rung_proto::api::ArchiveSetting;
-use rung_proto::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
 use rung_proto::{GroupId, NodeId};
 use rung_runtime::{Child, Context};
 use tokio::runtime::Handle;

@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::{BufWriter, Seek};
 use std::time::{Duration, Instant};
 
+use rung_api::MoveDone;
 use rung_postgres::{Home, found};
-use rung_proto::api::MoveDone;
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ShardError};
 use rung_sql::Executor;

@@ -80,10 +80,10 @@ fn may_leave(me: NodeId, group: GroupId, term: u64, view: &View) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rung_api::NodeState;
+    use rung_api::soft::{CopyKind, CopyState, CopyStatus, NodeSoftState};
     use rung_control_plane::view::Liveness;
     use rung_proto::Incarnation;
-    use rung_proto::api::NodeState;
-    use rung_proto::soft::{CopyKind, CopyState, CopyStatus, NodeSoftState};
 
     use super::*;
 

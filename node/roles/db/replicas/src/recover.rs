@@ -6,10 +6,10 @@
 use std::io;
 use std::time::Duration;
 
+use rung_api::soft::{CopyKind, CopyPosition, CopyState, CopyStatus, LogPlace, SealedCopy};
 use rung_consensus::Consensus;
 use rung_control_plane::state::{DatabaseRecord, RecoveryRecord, ShardRecord};
 use rung_postgres::{Acceptance, Answer, Entry, Ledger, Place, Question};
-use rung_proto::soft::{CopyKind, CopyPosition, CopyState, CopyStatus, LogPlace, SealedCopy};
 use rung_proto::{Digest, GroupId, encoding};
 use rung_runtime::Context;
 

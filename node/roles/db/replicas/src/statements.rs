@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use rung_api::{PostgresStatement, SqlSession};
 use rung_host::protocol::service;
 use rung_postgres::{Home, top_statements};
-use rung_proto::api::{PostgresStatement, SqlSession};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 use serde::{Deserialize, Serialize};

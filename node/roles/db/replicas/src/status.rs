@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rung_api::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
 use rung_control_plane::databases::postgres::copies;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_db::PostgresPlace;
 use rung_postgres::{Defect, Doing};
-use rung_proto::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
 use rung_proto::{GroupId, NodeId};
 
 use crate::member::{Member, set_if_different};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use rung_api::soft::RestoreStatus;
 use rung_control_plane::databases::postgres::upgrade::{JobId, UpgradeJob};
-use rung_proto::soft::RestoreStatus;
 use rung_proto::{Failure, OperationId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::AbortHandle;

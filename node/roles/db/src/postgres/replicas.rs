@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use rung_api::ReplicaReads;
 use rung_postgres::reads::{IndexSession, ReadIndex, Reason, ReplicaSession};
 use rung_postgres::{Connection, Startup};
-use rung_proto::api::ReplicaReads;
 use rung_proto::{GroupId, NodeId};
 
 use super::pool::{Pool, PoolLoad, Profile, Session, Slot};

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_control_plane::certificates::is_public;
 use rung_dns::{Zone, ZoneCheck, configured_resolvers, has_ds_record};
 use rung_host::Host;
-use rung_proto::api::{Finding, Severity};
 use rung_proto::{Code, Failure};
 
 use crate::{requests, zones};

@@ -18,13 +18,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest, Verb};
+use rung_api::Finding;
 use rung_control_plane::{State, View};
 use rung_dns::{DnsConfig, DnsServer};
 use rung_host::role::json;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::Role;
-use rung_proto::api::Finding;
 use rung_runtime::ChildSpec;
 use tokio::sync::watch;
 

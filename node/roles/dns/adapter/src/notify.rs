@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_dns::{Notification, NotifyError, TransferKey, Transfers};
 use rung_host::doctor::finding;
 use rung_proto::NodeId;
-use rung_proto::api::{Finding, Severity};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::time::Instant;
 

@@ -1,9 +1,9 @@
 //! What `ctl doctor` reports when the name servers differ from those at the registrars.
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::certificates::is_public;
 use rung_control_plane::{State, name_servers};
 use rung_host::doctor::finding;
-use rung_proto::api::{Finding, Severity};
 
 use crate::zones;
 

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::TsigSecret;
 use rung_control_plane::State;
 use rung_control_plane::state::SecondaryRecord;
 use rung_dns::{NameServer, TransferKey, Transfers, Zone, Zones};
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::NodeId;
-use rung_proto::api::TsigSecret;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::{DnsRole, zones};
@@ -126,7 +126,7 @@ impl KeyFetcher {
 
 #[cfg(test)]
 mod tests {
-    use rung_proto::api::{DnsRecord, Secondary, TsigAlgorithm};
+    use rung_api::{DnsRecord, Secondary, TsigAlgorithm};
 
     use super::*;
 

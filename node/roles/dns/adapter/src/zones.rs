@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::DnsRecord;
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, NodeRecord};
 use rung_control_plane::upgrade::withdrawn_node;
 use rung_dns::{LbTarget, Locations, NameServer, Zone, Zones};
 use rung_membership::{MemberState, MembershipView};
-use rung_proto::api::DnsRecord;
 use rung_proto::{NodeId, Prefix, Role};
 
 /// The name whose TXT records authorities look at (RFC 8555, 8.4).

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hickory_proto::rr::RData;
 use hickory_proto::rr::rdata::CAA;
-use rung_proto::api::Finding;
+use rung_api::Finding;
 
 use super::{ZoneCheck, warning};
 use crate::host_name::{ancestors, is_within};

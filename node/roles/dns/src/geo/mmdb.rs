@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use maxminddb::{LookupResult, MaxMindDbError, Reader, WithinOptions};
-use rung_proto::api::Coordinates;
+use rung_api::Coordinates;
 use serde::Deserialize;
 
 use super::table::{self, MAX_PLACES, MAX_RANGES, Place};

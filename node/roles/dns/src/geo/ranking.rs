@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{Coordinates, DcLocation};
+use rung_api::{Coordinates, DcLocation};
 
 use super::table::Place;
 

@@ -10,7 +10,7 @@
 
 use std::io::{self, BufReader, Read};
 
-use rung_proto::api::Coordinates;
+use rung_api::Coordinates;
 
 use super::Ranges;
 use crate::choice::Family;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{DnsDiff, DnsRecord};
+use rung_api::{DnsDiff, DnsRecord};
 
 use super::{ZoneFile, readable};
 

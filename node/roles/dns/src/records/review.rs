@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hickory_proto::rr::rdata::ANAME;
 use hickory_proto::rr::{Name, RData};
-use rung_proto::api::DnsRecord;
+use rung_api::DnsRecord;
 
 use super::error::{Omission, RecordError, ZoneFileError};
 use super::reader::{self, Parsed, ParsedFile};

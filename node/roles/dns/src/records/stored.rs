@@ -8,7 +8,7 @@ use hickory_proto::rr::rdata::SVCB;
 use hickory_proto::rr::rdata::svcb::SvcParamValue;
 use hickory_proto::rr::{RData, RecordType};
 use hickory_proto::serialize::binary::BinEncodable;
-use rung_proto::api::DnsRecord;
+use rung_api::DnsRecord;
 
 use super::error::RecordError;
 use super::{ALIAS, names, rdata, types};

@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 
 use hickory_proto::op::{MessageType, Query};
 use hickory_proto::rr::Name;
-use rung_proto::api::{TsigAlgorithm, TsigSecret};
+use rung_api::{TsigAlgorithm, TsigSecret};
 
 use super::tsig::Signer;
 use super::*;

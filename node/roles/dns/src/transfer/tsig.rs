@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use hickory_proto::rr::Name;
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable};
 use ring::hmac;
-use rung_proto::api::{TsigAlgorithm, TsigSecret};
+use rung_api::{TsigAlgorithm, TsigSecret};
 
 use crate::name::{self, NameError};
 use crate::question::HEADER;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use rung_api::{DnsRecord, TsigAlgorithm, TsigSecret};
 use rung_dns::{DnsServer, LbTarget, NameServer, TransferKey, Transfers, Zone, Zones};
-use rung_proto::api::{DnsRecord, TsigAlgorithm, TsigSecret};
 use rung_test_support::skipped;
 
 /// In Base64, 30 zero bytes.

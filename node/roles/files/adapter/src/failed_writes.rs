@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::soft::FailedWrite;
+use rung_api::{Finding, Severity};
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::doctor::finding;
-use rung_proto::api::{Finding, Severity};
-use rung_proto::soft::FailedWrite;
 
 use crate::FILE_STORE_SINCE;
 use crate::findings::CHECK;

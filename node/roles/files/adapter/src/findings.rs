@@ -1,9 +1,9 @@
 //! What `ctl doctor` reports about buckets, beyond the state of their replicas.
 
+use rung_api::soft::BucketStatus;
+use rung_api::{BucketInfo, Finding, Severity};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
-use rung_proto::api::{BucketInfo, Finding, Severity};
-use rung_proto::soft::BucketStatus;
 
 pub const CHECK: &str = "files";
 const WARN_QUOTA_PERCENT: u64 = 90;

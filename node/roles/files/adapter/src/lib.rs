@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
+use rung_api::Finding;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_files::{Files, FilesConfig, Limits};
@@ -25,7 +26,6 @@ use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_FILES, service};
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
-use rung_proto::api::Finding;
 use rung_proto::{Code, Failure, Role};
 use rung_runtime::ChildSpec;
 use rung_s3::Server;

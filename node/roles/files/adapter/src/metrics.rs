@@ -1,7 +1,7 @@
 //! The metrics of the S3 server and of the local replicas.
 
 use rung_admin::prometheus::{counter, gauge};
-use rung_proto::soft::BucketStatus;
+use rung_api::soft::BucketStatus;
 use rung_s3::Server;
 
 pub fn clients(server: &Server, out: &mut String) {

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
+use rung_api::soft::BucketStatus;
+use rung_api::{BucketAccess, BucketInfo};
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{BucketAccess, BucketInfo};
-use rung_proto::soft::BucketStatus;
 use rung_proto::{Code, Failure, Role};
 
 use crate::FilesRole;

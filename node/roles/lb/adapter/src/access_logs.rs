@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use rung_api::LogSearch;
 use rung_host::Host;
 use rung_host::role::{LogFiles, LogFormat};
 use rung_lb::AccessLog;
 use rung_proto::Role;
-use rung_proto::api::LogSearch;
 
 use crate::load::Source;
 

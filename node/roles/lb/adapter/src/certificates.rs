@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::data_dir::DataDir;
 use rung_lb::{Balancer, Certificate, covers};
-use rung_proto::api::{Finding, Severity};
 use rustls_pki_types::PrivateKeyDer;
 
 use self::files::FileError;

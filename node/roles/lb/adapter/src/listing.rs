@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
+use rung_api::{
+    CertificateFiles, CertificateSource, Certificates, DomainCertificate, Finding,
+    IssuedCertificate, Severity,
+};
 use rung_certificate::{CertificateError, KeyedChain};
 use rung_control_plane::State;
 use rung_control_plane::certificates::{ManagedNames, shown};
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{
-    CertificateFiles, CertificateSource, Certificates, DomainCertificate, Finding,
-    IssuedCertificate, Severity,
-};
 use rung_proto::{Code, Failure, Role};
 
 use crate::certificates::{Pair, best_own, overrides_names, own_files};

@@ -2,11 +2,11 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use rung_api::soft::AppLoad;
 use rung_control_plane::State;
 use rung_host::Host;
 use rung_lb::LbMetrics;
 use rung_proto::Role;
-use rung_proto::soft::AppLoad;
 
 #[derive(Clone, Copy)]
 pub enum Source {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_acme::{AcmeError, Authority, Client, Request};
+use rung_api::{CertificateAuthority, IssuedCertificate};
 use rung_certificate::CertificateError;
 use rung_control_plane::State;
 use rung_control_plane::certificates::{Order, covers, due, merged_companions, trouble};
@@ -16,7 +17,6 @@ use rung_control_plane::state::MAX_CERTIFICATES;
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
-use rung_proto::api::{CertificateAuthority, IssuedCertificate};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::time::timeout;
 

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::soft::{InstanceStatus, Shared};
 use rung_control_plane::State;
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_lb::Balancer;
 use rung_membership::{MemberState, MembershipView};
-use rung_proto::soft::{InstanceStatus, Shared};
 use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;

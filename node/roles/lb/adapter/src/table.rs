@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use rung_api::soft::{InstanceState, InstanceStatus, Shared};
 use rung_bundle::Balance;
 use rung_control_plane::state::AppRecord;
 use rung_control_plane::{State, rollout};
@@ -12,7 +13,6 @@ use rung_lb::{
     TargetState,
 };
 use rung_membership::MembershipView;
-use rung_proto::soft::{InstanceState, InstanceStatus, Shared};
 use rung_proto::{InstanceId, NodeId};
 
 /// An instance, and the node that reports it.

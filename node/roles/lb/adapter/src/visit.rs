@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use rung_api::Visit;
 use rung_host::Host;
-use rung_proto::api::Visit;
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rung_amqp::Server;
-use rung_proto::api::JobsReplayed;
+use rung_api::JobsReplayed;
 use rung_proto::{Code, Failure};
 use rung_queue::last_death;
 use rung_queue::link::{

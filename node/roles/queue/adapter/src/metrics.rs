@@ -2,10 +2,10 @@
 
 use rung_admin::prometheus::{counter, gauge};
 use rung_amqp::Server;
+use rung_api::backlog::Sample;
+use rung_api::soft::QueueStatus;
 use rung_control_plane::queries::backlogs;
 use rung_host::Host;
-use rung_proto::backlog::Sample;
-use rung_proto::soft::QueueStatus;
 use rung_queue::QueueFigures;
 
 use crate::brokers::Brokers;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
 use rung_amqp::Server;
+use rung_api::soft::QueueStatus;
+use rung_api::{
+    Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
+    ReplayRequest, WaitingJob, WaitingJobs,
+};
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{
-    Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
-    ReplayRequest, WaitingJob, WaitingJobs,
-};
-use rung_proto::soft::QueueStatus;
 use rung_proto::{Code, Failure, Role};
 use rung_queue::last_death;
 use rung_queue::link::{Answer, Question, Waiting};
@@ -22,7 +22,7 @@ use crate::admin::Session;
 use crate::brokers::app_of;
 use crate::{QueueRole, url};
 
-/// Answers a request; see `rung_proto::api` for what each is about.
+/// Answers a request; see `rung_api` for what each is about.
 ///
 /// # Errors
 /// When it cannot be answered here, or is none.
@@ -87,7 +87,7 @@ fn queues(state: &State, view: &View) -> Vec<Queue> {
         let app = app_of(&store.name);
         let shard = store.shards.get(&0);
         let primary = shard.and_then(|shard| view.primary(shard.group)).map(|(node, _)| node);
-        let told = |soft: &rung_proto::soft::Shared| -> Vec<QueueStatus> {
+        let told = |soft: &rung_api::soft::Shared| -> Vec<QueueStatus> {
             soft.queues.iter().filter(|queue| queue.app == app).cloned().collect()
         };
         let by_primary = primary.and_then(|node| view.soft.get(&node)).map(told);

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::soft::QueueStatus;
 use rung_control_plane::State;
 use rung_host::soft_state::Urgency;
 use rung_proto::InstanceId;
-use rung_proto::soft::QueueStatus;
 use rung_queue::{BrokerStatus, QueueFigures};
 
 use crate::QueueRole;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::backlog::{Backlog, Sample};
 use rung_control_plane::state::StoreKind;
 use rung_host::backlogs::{self, Meter};
 use rung_host::clock::now_ms;
-use rung_proto::backlog::{Backlog, Sample};
 use rung_redis::BacklogError;
 use rung_runtime::ChildSpec;
 

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
+use rung_api::Finding;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::limits::Usage;
 use rung_host::protocol::STREAM_REDIS;
 use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
-use rung_proto::api::Finding;
 use rung_proto::{Failure, Role};
 use rung_redis::Server;
 use rung_runtime::ChildSpec;

@@ -1,9 +1,9 @@
 //! Replicas that have their log but are still loading it into memory, as after a restart.
 
+use rung_api::DatabaseShard;
+use rung_api::soft::RedisStatus;
 use rung_control_plane::{State, View};
 use rung_proto::NodeId;
-use rung_proto::api::DatabaseShard;
-use rung_proto::soft::RedisStatus;
 
 /// Loading less than this is faster than another change of the primary.
 const MIN_REMAINING_BYTES: u64 = 32 << 20;
@@ -51,7 +51,7 @@ impl<'a> Reports<'a> {
 
 #[cfg(test)]
 mod tests {
-    use rung_proto::api::DatabaseReplica;
+    use rung_api::DatabaseReplica;
 
     use super::*;
 

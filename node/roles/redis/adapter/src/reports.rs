@@ -1,10 +1,10 @@
 //! Findings for `ctl doctor`, and metrics.
 
 use rung_admin::prometheus::{counter, gauge};
+use rung_api::soft::RedisStatus;
+use rung_api::{Finding, RedisInfo, Severity};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
-use rung_proto::api::{Finding, RedisInfo, Severity};
-use rung_proto::soft::RedisStatus;
 
 pub const CHECK: &str = "redis";
 const WARN_MEMORY_PERCENT: u64 = 90;

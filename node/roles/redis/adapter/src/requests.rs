@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
+use rung_api::soft::RedisStatus;
+use rung_api::{RedisInfo, RedisUrl};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::role::{json, unknown_request};
-use rung_proto::api::{RedisInfo, RedisUrl};
-use rung_proto::soft::RedisStatus;
 use rung_proto::{Code, Failure, Role};
 
 use crate::RedisRole;

@@ -1,8 +1,8 @@
 //! Names the apps that may behave differently than when they were deployed.
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_host::doctor::finding;
-use rung_proto::api::{Finding, Severity};
 
 pub fn findings(state: &State) -> Vec<Finding> {
     let mut findings = Vec::new();

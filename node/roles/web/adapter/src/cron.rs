@@ -1,7 +1,7 @@
 //! Cron jobs in `ctl cron ls` and `ctl doctor`.
 
+use rung_api::{CronJob, Finding, Severity};
 use rung_control_plane::State;
-use rung_proto::api::{CronJob, Finding, Severity};
 
 pub fn jobs(state: &State) -> Vec<CronJob> {
     let mut jobs = Vec::new();

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use rung_admin::prometheus::{counter, gauge};
+use rung_api::soft::{InstanceState, NodeSoftState};
 use rung_control_plane::State;
 use rung_proto::Role;
 use rung_proto::run::Usage;
-use rung_proto::soft::{InstanceState, NodeSoftState};
 use rung_web::Metrics;
 
 pub fn render(metrics: &Metrics, out: &mut String) {

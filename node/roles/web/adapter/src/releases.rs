@@ -1,7 +1,7 @@
 //! The releases and runs of an app, for the dashboard and `ctl releases`.
 
+use rung_api::{AppRelease, AppRun, ReleaseSummary};
 use rung_control_plane::State;
-use rung_proto::api::{AppRelease, AppRun, ReleaseSummary};
 use rung_proto::{Code, Failure};
 
 /// The retained releases, newest first.

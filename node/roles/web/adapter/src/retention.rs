@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_api::soft::UnsavedFiles;
 use rung_control_plane::State;
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::protocol::LeaderRequest;
-use rung_proto::soft::UnsavedFiles;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_web::retained::{self, InstanceFiles};
 use rung_web::unsaved::FULL_SCAN;

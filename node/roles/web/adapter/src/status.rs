@@ -1,12 +1,12 @@
 //! Apps and their processes, as `ctl status` shows them.
 
+use rung_api::soft::InstanceState;
+use rung_api::{App, Finding, Instance, Range, Severity, Web, Workers};
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::Scale;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_proto::NodeId;
-use rung_proto::api::{App, Finding, Instance, Range, Severity, Web, Workers};
-use rung_proto::soft::InstanceState;
 
 pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
     let record = state.apps.get(name)?;

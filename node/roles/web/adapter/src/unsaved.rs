@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use rung_api::soft::UnsavedFiles;
+use rung_api::{Finding, Severity};
 use rung_control_plane::restore::utc;
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_host::doctor::finding;
 use rung_host::protocol::service;
-use rung_proto::api::{Finding, Severity};
-use rung_proto::soft::UnsavedFiles;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};
 use rung_web::retained::{self, InstanceFiles};

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rung_api::soft::{InstanceState, VolumeStatus};
 use rung_backup::{Backups, StoreKind, Target};
 use rung_control_plane::State;
 use rung_control_plane::state::{VolumePhase, VolumeRecord};
 use rung_host::Host;
 use rung_host::protocol::STREAM_VOLUME;
-use rung_proto::soft::{InstanceState, VolumeStatus};
 use rung_proto::{Failure, GroupId};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, TaskSet, Timer};
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use rung_admin::{Answer, RoleRequest, Verb};
+use rung_api::Finding;
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::{State, View, formats};
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_host::role::{json, unknown_request};
 use rung_host::{Host, NodeRole};
-use rung_proto::api::Finding;
 use rung_proto::{Code, Failure, Role};
 
 /// It runs nothing itself: the role `web` starts and ends the processes of both roles.

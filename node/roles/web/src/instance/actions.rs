@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
-use rung_proto::soft::InstanceState;
+use rung_api::soft::InstanceState;
 use rung_runtime::Context;
 use rustix::process::Signal;
 use tokio::sync::RwLock;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rung_proto::backlog::Library;
+use rung_api::backlog::Library;
 use rung_runtime::Context;
 use rustix::process::Signal;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_bundle::manifest::project::{self, ContainerOptions};
 use rung_bundle::{Manifest, ResourceLimits, RunLimits, Task, Worker};
 use rung_proto::run::RunKind;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, InstanceId};
 
 use crate::health_check::Rules;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_proto::soft::InstanceState;
+use rung_api::soft::InstanceState;
 
 use crate::bench::{Bench, eventually, get, policy, session};
 

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_bucket::memory::MemoryBucket;
 use rung_bundle::{Limits, Store, pack_to_vec, parse_manifest};
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Code, Digest, Failure, InstanceId, NodeId};
 use rung_runtime::{Actors, Supervisor};
 use rung_web::{

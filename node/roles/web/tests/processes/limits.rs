@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_proto::run::{RunKind, RunOutcome, RunPhase, RunStatus, Usage};
-use rung_proto::soft::{InstanceState, InstanceStatus};
 
 use rung_web::RunSpec;
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rung_proto::soft::{InstanceState, InstanceStatus};
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_web::{InstanceSpec, Policy, procfs};
 
 use crate::bench::{Bench, get, policy, privileged};

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bench::{Bench, eventually, get, get_json, policy, session};
+use rung_api::soft::InstanceState;
 use rung_proto::InstanceId;
-use rung_proto::soft::InstanceState;
 use rung_web::{Followed, Policy, UserPolicy};
 
 use crate::bench;

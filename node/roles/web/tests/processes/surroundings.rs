@@ -29,7 +29,7 @@ async fn an_app_starts_where_only_the_node_may_pass() {
     if bench.user == UserPolicy::Same || may_mount() {
         bench.healthy(1).await;
     } else {
-        let told = |all: &Vec<rung_proto::soft::InstanceStatus>| {
+        let told = |all: &Vec<rung_api::soft::InstanceStatus>| {
             all.iter().any(|s| s.problem.as_ref().is_some_and(|why| why.contains("chmod o+x")))
         };
         bench.until("told what to do", told).await;

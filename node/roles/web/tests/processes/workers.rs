@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bench::{Bench, eventually, policy, session};
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_proto::InstanceId;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_web::{InstanceSpec, Policy, UserPolicy};
 
 use crate::bench;

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rung_api::ArchiveSetting;
+use rung_api::soft::ArchiveStatus;
 use rung_host::clock::now_ms;
 use rung_pages::Snapshot;
 use rung_pages::archive::{ArchiveError, ArchiveId, ArchiveWriter, Intake, WriterOptions};
-use rung_proto::api::ArchiveSetting;
-use rung_proto::soft::ArchiveStatus;
 use rung_shard::{LoggedEntries, LoggedEntry, Shard, ShardError, Token};
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use rung_api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreDone};
 use rung_control_plane::state::MAX_SHARDS;
 use rung_pages::archive::{ArchiveError, Catalog, Moment, Target, replay};
 use rung_pages::{PagesError, Position};
-use rung_proto::api::{ArchiveContent, ArchiveMoment, ArchiveRange, RestoreDone};
 use rung_proto::{Code, Failure};
 use rung_sql::sharding::JoinError;
 use tokio::task::spawn_blocking;

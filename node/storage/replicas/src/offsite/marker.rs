@@ -1,9 +1,9 @@
 //! Markers, which record how far a chain reaches. The next uploader continues from the newest.
 
 use bytes::Bytes;
+use rung_api::soft::CopyPosition;
 use rung_pages::Position;
 use rung_pages::archive::ChainEnd;
-use rung_proto::soft::CopyPosition;
 use rung_proto::{Code, Failure};
 use rung_repository::{Repository, RepositoryError};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
+use rung_api::soft::{CopyKind, CopyStatus, NodeSoftState};
 use rung_control_plane::state::DatabaseRecord;
 use rung_proto::Incarnation;
-use rung_proto::soft::{CopyKind, CopyStatus, NodeSoftState};
 
 use super::*;
 

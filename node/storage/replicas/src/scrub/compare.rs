@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rung_api::soft::ScrubStatus;
 use rung_host::clock::now_ms;
 use rung_proto::NodeId;
-use rung_proto::soft::ScrubStatus;
 use rung_shard::{ScrubPart, Shard};
 use tokio::time::{Instant, sleep};
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use rung_api::soft;
+use rung_api::{ScrubRequested, ScrubStarted};
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
-use rung_proto::api::{ScrubRequested, ScrubStarted};
-use rung_proto::{Code, Failure, GroupId, NodeId, encoding, soft};
+use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_shard::{Cancel, CopyState, ReadLevel, ScrubPart, Shard};
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,8 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rung_api::{Tail, TailReplayed};
 use rung_host::clock::now_ms;
-use rung_proto::api::{Tail, TailReplayed};
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ShardError};
 use rusqlite::types::Value;

@@ -3,7 +3,7 @@
 //! Job libraries have no timely throughput counter for each queue. So workers are added while the
 //! depth falls too slowly, and removed according to the jobs in progress.
 
-use rung_proto::backlog::Sample;
+use rung_api::backlog::Sample;
 
 use super::jobs::target_ms;
 use super::{Need, Seen};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::Scaling;
+use rung_api::soft::InstanceState;
 use rung_bundle::{Balance, Instances};
-use rung_proto::api::Scaling;
-use rung_proto::soft::InstanceState;
 use rung_proto::{Incarnation, NodeId, Role};
 
 use super::discovery::{Discovery, MAX_DISCOVERED_QUEUES, discover};

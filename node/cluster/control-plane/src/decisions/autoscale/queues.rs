@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::soft::QueueStatus;
 use rung_proto::NodeId;
-use rung_proto::soft::QueueStatus;
 
 use super::Jobs;
 use crate::queries::view::View;

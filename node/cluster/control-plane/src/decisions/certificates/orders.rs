@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use rung_api::{CertificateAuthority, IssuedCertificate};
 use rung_proto::Role;
-use rung_proto::api::{CertificateAuthority, IssuedCertificate};
 
 use super::schedule::{self, FailedOrder, Period};
 use super::{covers, hosts, is_public, shown};

@@ -1,6 +1,6 @@
+use rung_api::{CertificateAuthority, CertificateChange, Change};
 use rung_bundle::manifest::Bucket;
 use rung_proto::Role;
-use rung_proto::api::{CertificateAuthority, CertificateChange, Change};
 
 use super::*;
 use crate::apply::Machine;

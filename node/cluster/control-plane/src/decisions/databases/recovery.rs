@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use rung_proto::soft::{CopyPosition, CopyState, SealedCopy};
+use rung_api::soft::{CopyPosition, CopyState, SealedCopy};
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::queries::progress::Progress;
@@ -100,8 +100,7 @@ pub(super) fn recovered(number: u32, shard: &ShardRecord, view: &View) -> Option
     let recovery = shard.recovery.as_ref()?;
     let (node, _) = recovery.chosen?;
     let copy = view.copy(node, recovery.group).filter(|_| view.is_up(node))?;
-    let leads =
-        copy.kind == rung_proto::soft::CopyKind::Primary && copy.state == CopyState::Serving;
+    let leads = copy.kind == rung_api::soft::CopyKind::Primary && copy.state == CopyState::Serving;
     let generation = recovery.generation;
     leads.then_some(DatabaseCommand::Recovered { shard: number, generation })
 }

@@ -1,7 +1,7 @@
 //! Confirms the groups of staged stores, and aborts abandoned attempts.
 
+use rung_api::soft::CopyKind;
 use rung_proto::Role;
-use rung_proto::soft::CopyKind;
 
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};

@@ -1,7 +1,7 @@
+use rung_api::soft::CopyState;
+use rung_api::soft::{ArchiveStatus, CopyStatus, LogPlace};
+use rung_api::{ArchiveSetting, Change, Consent, OperationState, StepState};
 use rung_bundle::Instances;
-use rung_proto::api::{ArchiveSetting, Change, Consent, OperationState, StepState};
-use rung_proto::soft::CopyState;
-use rung_proto::soft::{ArchiveStatus, CopyStatus, LogPlace};
 use rung_proto::{Code, GroupId};
 
 use super::*;
@@ -184,7 +184,7 @@ fn a_new_database_is_founded_once_and_gets_its_copies_in_both_data_centers() {
     let dcs: BTreeSet<&str> =
         owners.iter().map(|node| machine.state.nodes[node].dc.as_str()).collect();
     assert_eq!(dcs.len(), 2);
-    assert_eq!(last_operation(&machine).state, rung_proto::api::OperationState::Done);
+    assert_eq!(last_operation(&machine).state, rung_api::OperationState::Done);
 }
 
 #[test]

@@ -1,5 +1,5 @@
+use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_bundle::Instances;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{InstanceId, NodeId, Role};
 
 use super::*;

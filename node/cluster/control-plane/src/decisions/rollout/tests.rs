@@ -1,5 +1,5 @@
-use rung_proto::api::{Change, LoggedRequest, OperationState};
-use rung_proto::soft::{InstanceState, InstanceStatus};
+use rung_api::soft::{InstanceState, InstanceStatus};
+use rung_api::{Change, LoggedRequest, OperationState};
 
 use super::*;
 use crate::apply::Machine;

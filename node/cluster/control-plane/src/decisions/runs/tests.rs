@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
-use rung_proto::api::{Change, OperationState};
+use rung_api::soft::{InstanceState, InstanceStatus};
+use rung_api::{Change, OperationState};
 use rung_proto::run::RunStatus;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, Incarnation, OperationId};
 
 use super::*;
@@ -318,7 +318,7 @@ fn canceling_a_deploy_stops_its_run_and_discards_its_staged_variables() {
     assert_eq!(world.machine.state.operations[&deploy].state, OperationState::RolledBack);
     assert!(world.active().is_none());
     let history = world.app().history.clone();
-    assert_eq!(history[&2].outcome, rung_proto::api::ReleaseOutcome::Failed);
+    assert_eq!(history[&2].outcome, rung_api::ReleaseOutcome::Failed);
     assert_eq!(*world.app(), AppRecord { last_release: 2, history, ..before });
     assert!(world.machine.secrets.former_env.pop_back().is_some(), "retained for masking");
     assert_eq!(world.machine.secrets, secrets);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use rung_proto::soft::{CopyKind, CopyStatus, HostStatus};
+use rung_api::soft::{CopyKind, CopyStatus, HostStatus};
 use rung_proto::{GroupId, NodeId, Role};
 
 use super::{DELAY_MS, is_awaited};

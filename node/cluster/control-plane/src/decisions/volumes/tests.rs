@@ -1,6 +1,6 @@
-use rung_proto::api::{Change, Consent};
-use rung_proto::soft::VolumeStatus;
-use rung_proto::soft::{InstanceState, InstanceStatus};
+use rung_api::soft::VolumeStatus;
+use rung_api::soft::{InstanceState, InstanceStatus};
+use rung_api::{Change, Consent};
 use rung_proto::{Digest, GroupId};
 
 use super::*;

@@ -1,4 +1,4 @@
-use rung_proto::soft::{HostStatus, LimitStatus, ReplicaUse, RoleCpu};
+use rung_api::soft::{HostStatus, LimitStatus, ReplicaUse, RoleCpu};
 
 use super::*;
 use crate::decisions::databases::tests::with_database;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::soft::BucketStatus;
 use rung_proto::NodeId;
-use rung_proto::soft::BucketStatus;
 
 use crate::queries::view::View;
 use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind};

@@ -1,7 +1,7 @@
 //! Whether new stores can fail over yet. Each starts with its primary as the only voter.
 
+use rung_api::soft::CopyKind;
 use rung_proto::NodeId;
-use rung_proto::soft::CopyKind;
 
 use super::{copies, postgres, voter_count};
 use crate::queries::roles::candidates;

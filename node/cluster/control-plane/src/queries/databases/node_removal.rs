@@ -3,7 +3,7 @@
 //! A node that is down can return with its replicas, and a removed one cannot. So the voters that
 //! remain in the cluster count, whether or not they are up.
 
-use rung_proto::api::Consent;
+use rung_api::Consent;
 use rung_proto::{Code, Failure, NodeId};
 
 use super::SETTLED_MS;

@@ -11,7 +11,7 @@ pub mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::soft::PostgresServer;
+use rung_api::soft::PostgresServer;
 use rung_proto::{Code, Failure, GroupId, NodeId, Role};
 
 use super::MAX_VOTERS;

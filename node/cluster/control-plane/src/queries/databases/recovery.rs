@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::api::Consent;
-use rung_proto::soft::{CopyState, CopyStatus, LogPlace, SealedCopy};
+use rung_api::Consent;
+use rung_api::soft::{CopyState, CopyStatus, LogPlace, SealedCopy};
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::queries::progress::Progress;

@@ -1,6 +1,6 @@
 //! Whether the rows of a database are on the shards that they belong to.
 
-use rung_proto::soft::ShardStatus;
+use rung_api::soft::ShardStatus;
 use rung_proto::{Code, Failure};
 
 use crate::queries::progress::Progress;

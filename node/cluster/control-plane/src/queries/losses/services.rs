@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::soft::CopyKind;
+use rung_api::soft::CopyKind;
 use rung_proto::{NodeId, Role};
 
 use crate::queries::databases::Blobs;

@@ -1,5 +1,5 @@
+use rung_api::soft::{CacheStatus, CopyKind};
 use rung_proto::GroupId;
-use rung_proto::soft::{CacheStatus, CopyKind};
 
 use super::*;
 use crate::decisions::databases::tests::{copy, with_database};
@@ -111,7 +111,7 @@ fn a_replica_that_is_catching_up_does_not_count() {
     state.roles.clear();
     assert_eq!(worst(1, &state, &view).unwrap().breaks, [""; 0]);
     let replica = view.soft.get_mut(&NodeId(3)).unwrap().databases.last_mut().unwrap();
-    replica.state = rung_proto::soft::CopyState::CatchingUp;
+    replica.state = rung_api::soft::CopyState::CatchingUp;
     let outage = "photos could not accept writes: of 3 replicas, n2 would remain";
     assert_eq!(worst(1, &state, &view).unwrap().breaks, [outage]);
     assert_eq!(breaks(&ids(&[3]), &state, &view), [""; 0]);

@@ -1,5 +1,5 @@
+use rung_api::{Change, OperatorChange, OperatorRole};
 use rung_proto::NodeId;
-use rung_proto::api::{Change, OperatorChange, OperatorRole};
 
 use super::*;
 use crate::apply::Machine;

@@ -1,11 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::soft::CopyState;
+use rung_api::soft::{InstanceState, InstanceStatus};
+use rung_api::{BackupChange, Change, OperationState};
 use rung_bundle::Instances;
 use rung_proto::Digest;
 use rung_proto::Role;
-use rung_proto::api::{BackupChange, Change, OperationState};
-use rung_proto::soft::CopyState;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 
 use super::*;
 use crate::apply::Machine;

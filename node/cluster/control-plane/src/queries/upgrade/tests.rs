@@ -1,7 +1,7 @@
 //! Tests of rolling upgrades.
 
-use rung_proto::api::{Change, OperationState, UpgradeRequest};
-use rung_proto::soft::{InstanceState, InstanceStatus};
+use rung_api::soft::{InstanceState, InstanceStatus};
+use rung_api::{Change, OperationState, UpgradeRequest};
 use rung_proto::{Code, Digest, Failure};
 
 use super::*;

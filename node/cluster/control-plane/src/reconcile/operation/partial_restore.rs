@@ -4,7 +4,7 @@
 //! restored at all is `Skipped`. Neither ends the operation. An app that lacks a whole store is
 //! created but stays stopped, so that it never runs on empty data.
 
-use rung_proto::api::StepState;
+use rung_api::StepState;
 use rung_proto::{Code, Failure};
 
 use crate::queries::progress::Progress;

@@ -1,6 +1,6 @@
 //! What is seen of the work of an operation's step.
 
-use rung_proto::soft::{CopyKind, CopyState, CopyStatus, InstanceState};
+use rung_api::soft::{CopyKind, CopyState, CopyStatus, InstanceState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use crate::decisions::scheduler::processes::{Group, Layout};

@@ -1,6 +1,6 @@
+use rung_api::OperationState;
+use rung_api::soft::{CopyKind, CopyState, CopyStatus};
 use rung_proto::GroupId;
-use rung_proto::api::OperationState;
-use rung_proto::soft::{CopyKind, CopyState, CopyStatus};
 use rung_proto::{NodeId, OperationId, Role};
 
 use super::*;

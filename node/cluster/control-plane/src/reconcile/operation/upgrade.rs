@@ -1,7 +1,7 @@
 //! The conditions that end each step of an upgrade.
 
-use rung_proto::api::{NodeState, StepState, UpgradePhase};
-use rung_proto::soft::CopyState;
+use rung_api::soft::CopyState;
+use rung_api::{NodeState, StepState, UpgradePhase};
 use rung_proto::{Code, Failure, GroupId, NodeId, OperationId, Role};
 
 use crate::decisions::scheduler::processes::Layout;

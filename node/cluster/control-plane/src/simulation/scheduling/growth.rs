@@ -1,8 +1,8 @@
 //! One site on added nodes.
 
-use rung_proto::api::ShardChange;
+use rung_api::ShardChange;
+use rung_api::soft::RoleCpu;
 use rung_proto::run::Usage;
-use rung_proto::soft::RoleCpu;
 
 use super::*;
 use crate::queries::growth::Growth;

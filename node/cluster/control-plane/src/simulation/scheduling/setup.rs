@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
-use rung_proto::api::OperationState;
+use rung_api::OperationState;
 
 use super::*;
 use crate::simulation::stores::Group;

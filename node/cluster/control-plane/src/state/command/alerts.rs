@@ -1,8 +1,6 @@
 //! Commands about alerts.
 
-use rung_proto::api::{
-    Alert, AlertMatcher, AlertRule, Delivered, ReceiverKind, RuleSettings, Silence,
-};
+use rung_api::{Alert, AlertMatcher, AlertRule, Delivered, ReceiverKind, RuleSettings, Silence};
 use serde::{Deserialize, Serialize};
 
 use crate::state::AlertSettings;

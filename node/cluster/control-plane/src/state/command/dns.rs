@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rung_api::{DcLocation, GeoDatabase, Secondary};
 use rung_proto::NodeId;
-use rung_proto::api::{DcLocation, GeoDatabase, Secondary};
 use serde::{Deserialize, Serialize};
 
 use crate::state::sealed::Sealed;

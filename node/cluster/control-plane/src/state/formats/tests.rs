@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
+use rung_api::Change;
 use rung_bundle::Instances;
 use rung_proto::NodeId;
-use rung_proto::api::Change;
 use rung_proto::format::FORMAT;
 
 use super::*;

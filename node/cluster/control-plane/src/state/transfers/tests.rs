@@ -1,6 +1,6 @@
+use rung_api::{Change, DnsChange, SecondaryChange, TsigAlgorithm, TsigSecret};
 use rung_proto::Code;
 use rung_proto::Role;
-use rung_proto::api::{Change, DnsChange, SecondaryChange, TsigAlgorithm, TsigSecret};
 
 use super::*;
 use crate::apply::Machine;

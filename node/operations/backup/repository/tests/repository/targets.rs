@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Cursor;
 use std::path::Path;
 
-use rung_proto::api::{BackupSecrets, BackupTarget};
+use rung_api::{BackupSecrets, BackupTarget};
 use rung_proto::{ClusterId, Failure};
 use rung_repository::{
     Entry, RecoveryKey, Repository, RepositoryError, parse_credentials, parse_target,

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::{Gap, Marker};
 use rung_proto::NodeId;
-use rung_proto::api::{Gap, Marker};
 
 use super::range::Range;
 use crate::frame::Header;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{HistoryQuery, Series};
+use rung_api::{HistoryQuery, Series};
 
 use crate::catalog::{self, Kind, Metric, Stored};
 use crate::frame::Merge;

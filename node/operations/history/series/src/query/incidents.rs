@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::Incident;
+use rung_api::Incident;
 
 use super::range::Range;
 use crate::catalog::{HTTP_ERRORS, HTTP_REQUESTS};

@@ -1,6 +1,6 @@
 //! The range, step and tier of a query.
 
-use rung_proto::api::HistoryQuery;
+use rung_api::HistoryQuery;
 
 use super::QueryError;
 use crate::tier::{HOUR_MS, SAMPLE_MS, Tier, ceil, floor};

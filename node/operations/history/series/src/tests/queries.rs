@@ -1,5 +1,5 @@
 use proptest::prelude::*;
-use rung_proto::api::{Gap, Incident, Marker};
+use rung_api::{Gap, Incident, Marker};
 
 use super::*;
 use crate::{QueryError, metric_names, until_next_sample};

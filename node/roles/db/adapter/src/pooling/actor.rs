@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_api::soft::{PoolDemand, PoolKind};
 use rung_control_plane::State;
 use rung_db::Server;
-use rung_proto::soft::{PoolDemand, PoolKind};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use super::budget::Budget;

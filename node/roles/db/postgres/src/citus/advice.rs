@@ -6,9 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{
-    AdvisedStatement, ShardProposal, StatementFate, TableSpread, TableSpreadRequest,
-};
+use rung_api::{AdvisedStatement, ShardProposal, StatementFate, TableSpread, TableSpreadRequest};
 
 use super::migration::Migration;
 use super::schema::{Keys, Schema, Table};

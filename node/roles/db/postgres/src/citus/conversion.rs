@@ -1,6 +1,6 @@
 //! The transaction that changes how tables are distributed.
 
-use rung_proto::api::TableSpread;
+use rung_api::TableSpread;
 use rung_proto::{Code, Failure};
 
 use super::inventory::Inventory;

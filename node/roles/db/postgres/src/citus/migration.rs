@@ -1,6 +1,6 @@
 //! What prevents Citus from distributing tables, and the migration that removes it.
 
-use rung_proto::api::TableSpread;
+use rung_api::TableSpread;
 use rung_proto::{Code, Failure};
 
 use super::schema::{ForeignKey, Keys, Schema, Table, UniqueKey};

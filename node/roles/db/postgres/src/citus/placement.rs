@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{HotShardKey, KeyPlace, KeyRequest, TableSpread};
+use rung_api::{HotShardKey, KeyPlace, KeyRequest, TableSpread};
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 

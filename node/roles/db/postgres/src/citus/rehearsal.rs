@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::time::Duration;
 
-use rung_proto::api::{ShardRehearsal, TableSpreadRequest};
+use rung_api::{ShardRehearsal, TableSpreadRequest};
 use rung_proto::{Code, Failure, NodeId};
 
 use super::conversion::Conversion;

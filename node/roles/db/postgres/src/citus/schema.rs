@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::{TableSpread, TableSpreadRequest};
+use rung_api::{TableSpread, TableSpreadRequest};
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 

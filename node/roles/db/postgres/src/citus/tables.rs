@@ -1,6 +1,6 @@
 //! Distributes tables and schemas. Planning needs no Citus, so a refusal changes nothing.
 
-use rung_proto::api::{TableSpread, TableSpreadRequest};
+use rung_api::{TableSpread, TableSpreadRequest};
 use rung_proto::{Code, Failure};
 
 use super::conversion::{Conversion, TRUNCATE_LOCAL};

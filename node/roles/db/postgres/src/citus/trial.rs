@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_proto::api::{RefusedStatement, ShardRehearsal};
+use rung_api::{RefusedStatement, ShardRehearsal};
 use rung_proto::{Code, Failure};
 use tokio_postgres::types::{Kind, Type};
 

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::Locale;
+use rung_api::soft::Reversions;
 use rung_proto::NodeId;
-use rung_proto::api::Locale;
-use rung_proto::soft::Reversions;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rung_api::soft::LoadedSettings;
 use rung_proto::NodeId;
-use rung_proto::soft::LoadedSettings;
 use serde::{Deserialize, Serialize};
 
 use crate::Problem;

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use rung_proto::api::Locale;
+use rung_api::Locale;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
 
 use crate::server::home::Home;
 use crate::server::install::{has_module, shared_file};

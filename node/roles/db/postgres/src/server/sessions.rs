@@ -1,7 +1,7 @@
 //! Lists and terminates the blockers and long transactions of a server. The node connects as the
 //! superuser, so this works when waiting clients have filled the app's pool.
 
-use rung_proto::api::SqlSession;
+use rung_api::SqlSession;
 
 use crate::server::home::Home;
 use crate::server::sql::Admin;

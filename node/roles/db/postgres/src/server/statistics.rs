@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::api::PostgresStatement;
+use rung_api::PostgresStatement;
 
 use crate::Problem;
 use crate::server::home::Home;

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rung_api::BackupSecrets;
 use rung_postgres::{
     Home, Lease, OffsiteError, UploadOptions, UploadStatus, download, installed, restorable_ranges,
     upload,
 };
 use rung_proto::ClusterId;
-use rung_proto::api::BackupSecrets;
 use rung_repository::{RecoveryKey, Repository, parse_target};
 use rung_runtime::Task;
 use rustix::fs::{CWD, RenameFlags, renameat_with};

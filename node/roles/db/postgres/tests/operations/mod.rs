@@ -5,11 +5,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rung_api::soft::Restart;
 use rung_postgres::{
     ArchiveOptions, Archived, Home, Lease, Problem, ServerSettings, archive, installed,
     replay_archive, restore,
 };
-use rung_proto::soft::Restart;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

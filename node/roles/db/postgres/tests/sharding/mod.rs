@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use rung_api::{StatementFate, TableSpread, TableSpreadRequest};
 use rung_postgres::citus::{Endpoint, Login, Route, Router, Schema, Session, advise};
 use rung_postgres::{Home, connect_as_app};
-use rung_proto::api::{StatementFate, TableSpread, TableSpreadRequest};
 use rung_runtime::Task;
 use tokio::net::UnixStream;
 use tokio::sync::watch;

@@ -4,7 +4,7 @@ use hickory_proto::rr::{RData, RecordType};
 use hickory_proto::serialize::binary::BinEncodable;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use rung_proto::api::DnsChange;
+use rung_api::DnsChange;
 
 use super::*;
 

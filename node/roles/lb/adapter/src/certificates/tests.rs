@@ -2,8 +2,8 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
+use rung_api::IssuedCertificate;
 use rung_control_plane::state::CertificateRecord;
-use rung_proto::api::IssuedCertificate;
 
 use super::*;
 

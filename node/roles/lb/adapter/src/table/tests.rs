@@ -1,8 +1,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
+use rung_api::soft::NodeSoftState;
 use rung_control_plane::state::{AppRecord, NodeRecord, ReleaseRecord};
 use rung_membership::{Member, MemberState, Text};
-use rung_proto::soft::NodeSoftState;
 use rung_proto::{Digest, Incarnation};
 
 use super::*;

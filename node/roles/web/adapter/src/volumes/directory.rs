@@ -7,9 +7,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rung_api::soft::VolumeStatus;
 use rung_host::data_dir::disk_failure;
 use rung_proto::Failure;
-use rung_proto::soft::VolumeStatus;
 use rung_web::volume::{Chunk, Discard, Index, Scanner, read_chunk, write};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 

@@ -1,11 +1,11 @@
 //! What `ctl doctor` reports about volumes.
 
+use rung_api::{Finding, Severity};
 use rung_control_plane::state::{StoreKind, VolumeRecord};
 use rung_control_plane::volumes::{outage, status};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_proto::GroupId;
-use rung_proto::api::{Finding, Severity};
 
 const CHECK: &str = "volumes";
 

@@ -1,4 +1,4 @@
-use rung_proto::soft::{AppLoad, InstanceStatus, QueueStatus};
+use rung_api::soft::{AppLoad, InstanceStatus, QueueStatus};
 
 use super::*;
 use crate::apply::Machine;
@@ -32,7 +32,7 @@ fn queue(since_ms: u64, ready: u64) -> QueueStatus {
     }
 }
 
-fn say(view: &mut View, node: u64, edit: impl FnOnce(&mut rung_proto::soft::NodeSoftState)) {
+fn say(view: &mut View, node: u64, edit: impl FnOnce(&mut rung_api::soft::NodeSoftState)) {
     let told = view.soft.get_mut(&NodeId(node)).unwrap();
     told.version += 1;
     edit(told);

@@ -1,9 +1,9 @@
 //! Workers with several queues, discovered queues and scheduled jobs.
 
+use rung_api::backlog::{Backlog, BacklogStatus, Sample};
+use rung_api::soft::{InstanceStatus, QueueStatus};
 use rung_bundle::Worker;
 use rung_proto::InstanceId;
-use rung_proto::backlog::{Backlog, BacklogStatus, Sample};
-use rung_proto::soft::{InstanceStatus, QueueStatus};
 
 use super::*;
 use crate::apply::Machine;

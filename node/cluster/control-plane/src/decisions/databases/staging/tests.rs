@@ -1,5 +1,5 @@
+use rung_api::soft::CopyState;
 use rung_proto::NodeId;
-use rung_proto::soft::CopyState;
 
 use super::*;
 use crate::apply::Machine;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rung_api::soft::InstanceState;
 use rung_proto::NodeId;
-use rung_proto::soft::InstanceState;
 
 use super::host::{FULL, Host, Load};
 use crate::decisions::instances;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rung_api::soft::HostStatus;
 use rung_bundle::manifest::ResourceLimits;
-use rung_proto::soft::HostStatus;
 
 use super::{Group, TIERS};
 use crate::queries::roles;

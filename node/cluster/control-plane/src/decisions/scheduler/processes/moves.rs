@@ -8,7 +8,7 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
 
-use rung_proto::api::StepState;
+use rung_api::StepState;
 use rung_proto::{InstanceId, Role};
 
 use super::host::FULL;

@@ -1,6 +1,6 @@
-use rung_proto::api::{Change, NodeState};
+use rung_api::soft::{InstanceState, InstanceStatus};
+use rung_api::{Change, NodeState};
 use rung_proto::run::Usage;
-use rung_proto::soft::{InstanceState, InstanceStatus};
 use rung_proto::{Digest, InstanceId};
 
 use super::*;

@@ -2,7 +2,7 @@
 //!
 //! The control state records which shards exist. Only Citus's catalog records where rows are.
 
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
 use rung_proto::{Code, Failure, NodeId};
 
 use crate::queries::progress::Progress;

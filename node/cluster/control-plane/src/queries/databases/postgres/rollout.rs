@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::{LoadedSettings, Restart};
+use rung_api::soft::{LoadedSettings, Restart};
 use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use crate::queries::progress::Progress;

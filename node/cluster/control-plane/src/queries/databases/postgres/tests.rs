@@ -1,6 +1,6 @@
-use rung_proto::api::{Change, Engine, Locale};
-use rung_proto::soft::CopyKind;
-use rung_proto::soft::{CopyState, CopyStatus, LoadedSettings, Restart};
+use rung_api::soft::CopyKind;
+use rung_api::soft::{CopyState, CopyStatus, LoadedSettings, Restart};
+use rung_api::{Change, Engine, Locale};
 use rung_proto::{Code, Role};
 
 use super::*;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use rung_proto::soft::{CopyStatus, RestoreStatus};
+use rung_api::soft::{CopyStatus, RestoreStatus};
 use rung_proto::{Code, Failure, GroupId, NodeId, OperationId};
 
 use crate::queries::lifecycle::{is_overdue, lost_nodes};

@@ -1,5 +1,5 @@
-use rung_proto::api::{Change, Consent, OperationState};
-use rung_proto::soft::{CopyKind, CopyPosition};
+use rung_api::soft::{CopyKind, CopyPosition};
+use rung_api::{Change, Consent, OperationState};
 use rung_proto::{Digest, GroupId, Role};
 
 use super::*;
@@ -275,7 +275,7 @@ fn a_recovery_that_came_to_nothing_is_begun_again_with_a_higher_generation() {
     settle(&mut machine, &view);
     assert_eq!(last_operation(&machine).state, OperationState::Failed);
     // Meanwhile one has come back: its copy counts as well, a majority or not.
-    view.members.get_mut(&NodeId(2)).unwrap().state = rung_proto::api::NodeState::Alive;
+    view.members.get_mut(&NodeId(2)).unwrap().state = rung_api::NodeState::Alive;
     begin(&mut machine, &view, None);
     let second = shard(&machine).recovery.clone().unwrap();
     assert!(second.generation == 3 && second.group != first.group);

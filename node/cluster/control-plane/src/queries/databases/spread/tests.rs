@@ -1,5 +1,5 @@
+use rung_api::{Change, Consent, OperationState, ShardChange};
 use rung_proto::NodeId;
-use rung_proto::api::{Change, Consent, OperationState, ShardChange};
 
 use super::*;
 use crate::apply::Machine;

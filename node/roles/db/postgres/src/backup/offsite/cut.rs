@@ -8,7 +8,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
 use rung_repository::Repository;
 use serde::{Deserialize, Serialize};
 

@@ -388,8 +388,8 @@ async fn retention_end(cuts: Option<Repository>, end_ms: u64) -> Result<u64, Off
 
 #[cfg(test)]
 mod tests {
+    use rung_api::BackupSecrets;
     use rung_proto::ClusterId;
-    use rung_proto::api::BackupSecrets;
     use rung_repository::{RecoveryKey, parse_target};
 
     use super::*;

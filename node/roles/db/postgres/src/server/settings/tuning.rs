@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
+use rung_api::soft::{LoadedSettings, Restart};
 use rung_cgroups::{Cgroups, ResourceLimits};
-use rung_proto::soft::{LoadedSettings, Restart};
 use tokio::sync::watch;
 
 use super::{MAX_CONNECTIONS, limited_buffers, quoted};

@@ -1,7 +1,7 @@
 //! Plans of sharded PostgreSQL databases.
 
-use rung_proto::api::{OperationState, ShardChange};
-use rung_proto::soft::CitusVersion;
+use rung_api::soft::CitusVersion;
+use rung_api::{OperationState, ShardChange};
 
 use super::*;
 use crate::decisions::databases::tests::{copies_follow, last_operation};

@@ -1,6 +1,6 @@
 //! Upgrades, with nodes that do at once whatever the state asks of them.
 
-use rung_proto::api::{DatabaseUpgrade, OperationState};
+use rung_api::{DatabaseUpgrade, OperationState};
 
 use super::*;
 use crate::decisions::databases::tests::{copies_follow, last_operation};

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use rung_proto::{Digest, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-
-use crate::{Digest, GroupId, NodeId};
 
 /// What a copy of a shard is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

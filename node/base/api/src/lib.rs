@@ -1,4 +1,5 @@
-//! The JSON that a node's admin API serves and `ctl -o json` prints.
+//! The JSON that a node's admin API serves and `ctl -o json` prints, and the [`soft`] state that
+//! nodes publish.
 //!
 //! | method and path | answer |
 //! | --- | --- |
@@ -65,7 +66,7 @@
 //! | `POST /api/v1/roles/control/backup/flush` | a [`BackupStatus`]; every node begins to upload |
 //! | `POST /api/v1/roles/control/backup/trial` | a [`BackupStatus`]; a trial restore begins |
 //! | `POST /api/v1/roles/control/backup/restore` with an [`AppRestoreRequest`] | a [`ChangeAnswer`] |
-//! | `GET /api/v1/runs/N/attach` | an upgrade to the frames of [`crate::run`] |
+//! | `GET /api/v1/runs/N/attach` | an upgrade to the frames of [`rung_proto::run`] |
 //! | `GET /api/v1/roles/worker/scaling` | a list of [`Scaling`] |
 //! | `GET`, `POST /api/v1/roles/ROLE/...` | what another role answers |
 //! | `GET /api/v1/tokens` | a list of [`Token`] |
@@ -75,7 +76,7 @@
 //! | `GET /api/v1/login` | [`Login`] |
 //! | `POST /api/v1/sessions` | [`SessionLink`] |
 //!
-//! A refusal is a [`Failure`](crate::Failure) with the status 400 (asked for
+//! A refusal is a [`Failure`](rung_proto::Failure) with the status 400 (asked for
 //! wrongly), 404, 405, 409 (a precondition), 503 (no quorum, unreachable,
 //! outcome unknown) or 500. Lines are newline-delimited JSON; a stream that is
 //! cut off has no final chunk.
@@ -90,6 +91,7 @@
 
 mod alerts;
 mod archives;
+pub mod backlog;
 mod backups;
 mod cache;
 mod capacity;
@@ -115,6 +117,7 @@ mod scaling;
 mod secondaries;
 mod sessions;
 mod shards;
+pub mod soft;
 mod stores;
 mod tails;
 mod traces;
@@ -123,6 +126,8 @@ mod workers;
 
 use std::collections::BTreeMap;
 
+use rung_proto::run::Usage;
+use rung_proto::{ActorStatus, ClusterId, Digest, Failure, InstanceId, NodeId, OperationId, Role};
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{
@@ -189,9 +194,7 @@ pub use traces::{NameAnswer, TraceStep, Visit};
 pub use upgrades::{Binary, UpgradePhase, UpgradeRequest, UpgradeStatus};
 pub use workers::{Range, Workers};
 
-use crate::run::Usage;
-use crate::soft::{ActorStatus, HostStatus, InstanceState, InstanceStatus};
-use crate::{ClusterId, Digest, Failure, InstanceId, NodeId, OperationId, Role};
+use crate::soft::{HostStatus, InstanceState, InstanceStatus};
 
 /// The version of these types. It rises when a reader of the last one would
 /// misunderstand; new fields do not raise it.
@@ -314,7 +317,7 @@ pub struct App {
     pub home: Option<String>,
     /// The client networks that get 403.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub blocked: Vec<crate::Prefix>,
+    pub blocked: Vec<rung_proto::Prefix>,
     /// Whether it is a private service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,

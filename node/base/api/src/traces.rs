@@ -2,10 +2,9 @@
 
 use std::net::IpAddr;
 
+use rung_proto::Role;
+use rung_proto::trace::TraceId;
 use serde::{Deserialize, Serialize};
-
-use crate::Role;
-use crate::trace::TraceId;
 
 /// What a tier did for a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,9 +1,8 @@
 //! The releases and runs of an app.
 
+use rung_proto::run::{RunKind, RunResult};
+use rung_proto::{Digest, InstanceId};
 use serde::{Deserialize, Serialize};
-
-use crate::run::{RunKind, RunResult};
-use crate::{Digest, InstanceId};
 
 /// What a release was made from, as the client reports it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

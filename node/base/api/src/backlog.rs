@@ -1,8 +1,8 @@
 //! Jobs that an app keeps in Redis or SQL: where they are, and how many were measured.
 
+use rung_proto::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::Role;
 use crate::soft::QueueStatus;
 
 /// The first cluster format with backlogs.

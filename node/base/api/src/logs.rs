@@ -2,11 +2,11 @@
 
 use std::ops::Not;
 
+use rung_proto::outcome::Outcome;
+use rung_proto::{InstanceId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::LogLine;
-use crate::outcome::Outcome;
-use crate::{InstanceId, Role};
 
 /// The parameters of `GET /api/v1/logs/search`, which every node applies to its own logs.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

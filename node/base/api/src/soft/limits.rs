@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::Finding;
+use crate::Finding;
 
 /// A limit that was reached in the last minute, or is nearly full.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

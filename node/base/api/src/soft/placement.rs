@@ -1,8 +1,7 @@
 //! Measurements that the scheduler uses.
 
+use rung_proto::{GroupId, Role};
 use serde::{Deserialize, Serialize};
-
-use crate::{GroupId, Role};
 
 /// The use of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -8,11 +8,11 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use rung_proto::encoding;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::NodeSoftState;
-use crate::encoding;
 
 /// The first format in which nodes send patches.
 pub const FORMAT: u32 = 15;
@@ -170,7 +170,7 @@ mod tests {
 
     use super::*;
     use crate::soft::{InstanceState, InstanceStatus};
-    use crate::{Incarnation, InstanceId, NodeId};
+    use rung_proto::{Incarnation, InstanceId, NodeId};
 
     fn encoded(version: u64, app: &str, ids: impl IntoIterator<Item = u64>) -> Encoded {
         let status = |id| InstanceStatus::new(InstanceId(id), app, 1, InstanceState::Healthy);

@@ -1,8 +1,7 @@
 //! What nodes report about files and restores.
 
+use rung_proto::{Failure, OperationId};
 use serde::{Deserialize, Serialize};
-
-use crate::{Failure, OperationId};
 
 /// One replica of a bucket, as its node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -6,9 +6,8 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rung_proto::Digest;
 use serde::{Deserialize, Serialize};
-
-use crate::Digest;
 
 /// The value of the `Upgrade` header of a request that forwards a TCP connection.
 pub const TUNNEL_PROTOCOL: &str = "rung-tunnel";

@@ -1,9 +1,8 @@
 //! Cron jobs, as `ctl cron ls` shows them.
 
+use rung_proto::InstanceId;
+use rung_proto::run::RunResult;
 use serde::{Deserialize, Serialize};
-
-use crate::InstanceId;
-use crate::run::RunResult;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CronJob {

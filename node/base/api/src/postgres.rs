@@ -164,8 +164,8 @@ mod tests {
         #[test]
         fn an_accepted_locale_survives_encoding(text in "[a-zC]{0,2}(-[A-Z]{2})?|\\PC{0,8}") {
             if let Ok(locale) = text.parse::<Locale>() {
-                let bytes = crate::encoding::encode(&locale);
-                prop_assert_eq!(crate::encoding::decode::<Locale>(&bytes).unwrap(), locale);
+                let bytes = rung_proto::encoding::encode(&locale);
+                prop_assert_eq!(rung_proto::encoding::decode::<Locale>(&bytes).unwrap(), locale);
             }
         }
     }

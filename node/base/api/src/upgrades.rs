@@ -1,8 +1,7 @@
 //! Rolling upgrades of `rungd`.
 
+use rung_proto::{Digest, OperationId};
 use serde::{Deserialize, Serialize};
-
-use crate::{Digest, OperationId};
 
 /// A `rungd` binary that was uploaded as a layer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

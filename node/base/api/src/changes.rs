@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use rung_proto::{Digest, OperationId, Prefix, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{
     ArchiveSetting, BackupChange, CertificateChange, DnsChange, Engine, Locale, Operation, Purge,
     ShardChange,
 };
-use crate::{Digest, OperationId, Prefix, Role};
 
 /// A change that somebody asks for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,12 +1,12 @@
 //! Soft state: what a node says of itself. It is pushed to the peers and
 //! gossiped, never decided by consensus, and is forgotten when the node is gone.
 
+use rung_proto::format::{FORMAT, first_format};
+use rung_proto::run::{RunStatus, Usage};
+use rung_proto::{ActorStatus, Incarnation, InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
-use crate::api::{BackupProgress, Finding};
-use crate::format::{FORMAT, first_format};
-use crate::run::{RunStatus, Usage};
-use crate::{Incarnation, InstanceId, NodeId, Role};
+use crate::{BackupProgress, Finding};
 
 mod citus;
 mod databases;
@@ -133,23 +133,6 @@ pub struct HostStatus {
     pub network_sent: u64,
     /// Resident memory of `rungd` itself, in bytes.
     pub process_memory: u64,
-}
-
-/// A supervised actor, for `ctl top`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ActorStatus {
-    pub name: String,
-    /// Its place in the supervision tree: the names of its ancestors and its own, joined by
-    /// `/`. Empty from a node that predates the tree.
-    #[serde(default)]
-    pub path: String,
-    #[serde(default)]
-    pub role: Option<Role>,
-    /// Messages waiting in its inbox, and how many fit: 0 for a task without one.
-    pub depth: u64,
-    pub capacity: u64,
-    pub handled: u64,
-    pub restarts: u32,
 }
 
 /// A queue, as the leader of its store sees it.
@@ -303,11 +286,11 @@ pub struct NodeSoftState {
     #[serde(default = "first_generation")]
     pub generation: u64,
     /// The newest format that the node's program understands; see
-    /// [`FORMAT`](crate::format::FORMAT).
+    /// [`FORMAT`](rung_proto::format::FORMAT).
     #[serde(default = "first_format")]
     pub format: u32,
-    #[serde(default, skip_serializing_if = "crate::api::UpgradeStatus::is_empty")]
-    pub upgrade: crate::api::UpgradeStatus,
+    #[serde(default, skip_serializing_if = "crate::UpgradeStatus::is_empty")]
+    pub upgrade: crate::UpgradeStatus,
     /// The queues whose stores are led here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<QueueStatus>,

@@ -29,7 +29,7 @@ pub struct RouteTop {
     /// The path without its query. `:id` and `*` stand for segments that vary.
     pub route: String,
     pub requests: u64,
-    /// Requests that failed: see [`Outcome::is_failure`](crate::outcome::Outcome::is_failure).
+    /// Requests that failed: see [`Outcome::is_failure`](rung_proto::outcome::Outcome::is_failure).
     pub errors: u64,
     /// The sum and the 95th percentile of the service time, which excludes the queue time.
     pub total_us: u64,

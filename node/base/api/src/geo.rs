@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use rung_proto::Digest;
 use serde::{Deserialize, Serialize};
-
-use crate::Digest;
 
 /// Coordinates are stored in ten-thousandths of a degree, about 11 m.
 const UNITS_PER_DEGREE: f64 = 10_000.0;

@@ -34,7 +34,7 @@ pub struct Queue {
     pub since_ms: u64,
     /// The role that stores a worker's `backlog`, which has no counters. Absent for AMQP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<crate::Role>,
+    pub source: Option<rung_proto::Role>,
     /// Whether the source cannot count running jobs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unacked_unknown: bool,

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
 use super::{CopyStatus, InstanceStatus, NodeSoftState, first_generation};
-use crate::{GroupId, InstanceId};
+use rung_proto::{GroupId, InstanceId};
 
 /// A copy-on-write [`NodeSoftState`] with indexes, which are built on first use.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ impl DerefMut for Shared {
 mod tests {
     use super::*;
     use crate::soft::InstanceState;
-    use crate::{Incarnation, NodeId};
+    use rung_proto::{Incarnation, NodeId};
 
     #[test]
     fn a_write_updates_the_index_and_leaves_clones_unchanged() {
