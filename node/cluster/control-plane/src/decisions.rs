@@ -10,7 +10,7 @@ pub mod placement;
 mod projects;
 pub mod regions;
 pub mod rollout;
-pub(crate) mod runs;
+pub mod runs;
 pub mod scheduler;
 pub mod volumes;
 pub(crate) mod zone_transfers;

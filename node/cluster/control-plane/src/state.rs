@@ -80,7 +80,7 @@ mod stores;
 mod transfers;
 pub mod upgrade;
 mod volumes;
-pub(crate) mod words;
+pub mod words;
 
 /// Events and audit entries that are kept.
 pub const MAX_EVENTS: usize = 1000;

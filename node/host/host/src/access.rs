@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::hmac;
-use rung_control_plane::sealed::ClusterKey;
 use rung_control_plane::state::NodeRecord;
+use rung_control_plane::state::sealed::ClusterKey;
 use rung_transport::ServerNames;
 
 /// Derives the password for a credential name: 43 characters that need no escaping in a URL.

@@ -12,9 +12,10 @@ use rung_api::{
     TokenRequest, Top, TraceStep, TrafficTop,
 };
 use rung_api::{History, HistoryQuery, TierCapacity};
-use rung_control_plane::idempotency::IdempotencyKey;
-use rung_control_plane::losses::{Loss, costs, think_through};
-use rung_control_plane::{formats, passwords, plan};
+use rung_control_plane::decisions::formats;
+use rung_control_plane::queries::losses::{Loss, costs, think_through};
+use rung_control_plane::state::idempotency::IdempotencyKey;
+use rung_control_plane::state::passwords;
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use tokio::sync::{mpsc, watch};
@@ -77,7 +78,7 @@ impl NodeBackend {
             && state.format < format
         {
             let outdated = formats::waited_for(&state, &host.view());
-            return Err(formats::not_yet(what, &outdated));
+            return Err(rung_control_plane::state::formats::not_yet(what, &outdated));
         }
         let answer = match self.ask(change).await? {
             LeaderAnswer::Change(answer) => answer,
@@ -97,8 +98,12 @@ impl NodeBackend {
 fn required_format(change: &Change) -> Option<(&'static str, u32)> {
     match change {
         Change::RotatePasswords { .. } => Some(("rotating passwords", passwords::FORMAT)),
-        Change::Restart { .. } => Some(("restarting an app", plan::RESTART_FORMAT)),
-        Change::SetBlocked { .. } => Some(("blocking addresses", plan::BLOCK_FORMAT)),
+        Change::Restart { .. } => {
+            Some(("restarting an app", rung_control_plane::plans::RESTART_FORMAT))
+        }
+        Change::SetBlocked { .. } => {
+            Some(("blocking addresses", rung_control_plane::state::formats::BLOCK_FORMAT))
+        }
         Change::RemoveVolume { .. } => Some(("removing a volume", 18)),
         _ => None,
     }
@@ -241,7 +246,7 @@ impl Backend for NodeBackend {
                     soft.host.cpu = series.overall.unwrap_or(soft.host.cpu);
                 }
             }
-            Ok(rung_control_plane::capacity::tiers(&state, &view))
+            Ok(rung_control_plane::queries::capacity::tiers(&state, &view))
         })
     }
 

@@ -16,9 +16,9 @@ use rand::seq::SliceRandom;
 use rung_bundle::Manifest;
 use rung_bundle::manifest::project::SEALED_PREFIX;
 use rung_control_plane::State;
-use rung_control_plane::bindings::bound_roles;
-use rung_control_plane::command::Environment;
-use rung_control_plane::passwords::{current_ids, current_name};
+use rung_control_plane::queries::bindings::bound_roles;
+use rung_control_plane::queries::passwords::{current_ids, current_name};
+use rung_control_plane::state::command::Environment;
 use rung_proto::{Code, Failure, InstanceId, Role};
 
 use self::secret_cache::SecretCache;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_control_plane::Command;
-use rung_control_plane::sealed::ClusterKey;
-use rung_control_plane::secrets::CA_PURPOSE;
+use rung_control_plane::state::sealed::ClusterKey;
+use rung_control_plane::state::secrets::CA_PURPOSE;
 use rung_control_plane::state::{ClusterRecord, NodeRecord};
 use rung_proto::format::FORMAT;
 use rung_proto::{ClusterId, Code, Failure, Incarnation, NodeId, encoding};

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_consensus::{Consensus, Group, GroupConfig, GroupStatus, OpenError, ProposeError};
-use rung_control_plane::sealed::ClusterKey;
-use rung_control_plane::{Answer, Command, Outcome, Proposal, State, formats};
+use rung_control_plane::state::formats;
+use rung_control_plane::state::sealed::ClusterKey;
+use rung_control_plane::{Answer, Command, Outcome, Proposal, State};
 use rung_membership::{MemberState, Membership};
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_runtime::{ActorAddress, CallOptions, RemoteError, Retry, TaskSet};

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use rung_consensus::{Committed, SnapshotSource, StateMachine};
-use rung_control_plane::secrets::Secrets;
+use rung_control_plane::state::secrets::Secrets;
 use rung_control_plane::{Delta, Machine, Proposal, State};
 use rung_proto::encoding;
 use rung_proto::format::FORMAT;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::soft::LogPlace;
 use rung_api::{ClusterRecovered, RecoverRequest};
-use rung_control_plane::generation::{self, Told};
+use rung_control_plane::plans::generation::{self, Told};
 use rung_control_plane::{Command, State};
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::TaskResult;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use rung_api::{Finding, NodeState, Severity};
-use rung_control_plane::links::CutLinks;
-use rung_control_plane::losses::FailureDomain;
-use rung_control_plane::operators::isolation_finding;
+use rung_control_plane::queries::links::CutLinks;
+use rung_control_plane::queries::losses::FailureDomain;
+use rung_control_plane::queries::operators::isolation_finding;
 use rung_control_plane::{State, View};
 use rung_proto::Role;
 
@@ -40,7 +40,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let next = "both nodes are up; check the route and the firewall between their mesh ports";
         findings.push(finding(Severity::Problem, "links", outage.summary, next));
     }
-    for fault in rung_control_plane::storage::faults(&state, view) {
+    for fault in rung_control_plane::queries::storage::faults(&state, view) {
         warnings.retain(|warning| *warning != fault.finding.message);
         findings.push(fault.finding.clone());
     }
@@ -79,8 +79,8 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     findings.extend(ports::conflicts(running, &state, &ports).await);
     findings.extend(control(&state, view));
     findings.extend(lost_data_centers(&state, view));
-    findings.extend(rung_control_plane::regions::findings(&state, view));
-    for shortage in rung_control_plane::scheduler::shortages(&state, view) {
+    findings.extend(rung_control_plane::queries::regions::findings(&state, view));
+    for shortage in rung_control_plane::decisions::scheduler::shortages(&state, view) {
         let next =
             "free disk space (for Redis, memory) on a node without that replica, or add a node";
         findings.push(finding(Severity::Problem, "placement", shortage, next));
@@ -90,13 +90,13 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         let next = format!("`ctl can-lose {}`, then `ctl rebalance` or `ctl move`", lost.name);
         findings.push(finding(Severity::Warning, "tolerance", lost.summary, &next));
     }
-    if let Some(split) = rung_control_plane::losses::split_majorities(&state, view) {
+    if let Some(split) = rung_control_plane::queries::losses::split_majorities(&state, view) {
         let next = "add a node in a third data center, or `ctl move` the majorities into one";
         findings.push(finding(Severity::Warning, "tolerance", split, next));
     }
     findings.extend(isolation_finding(&state, view));
-    findings.extend(rung_control_plane::sandbox::finding(&state, view));
-    findings.extend(rung_control_plane::containers::finding(&state, view));
+    findings.extend(rung_control_plane::queries::sandbox::finding(&state, view));
+    findings.extend(rung_control_plane::queries::containers::finding(&state, view));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));
     let timing = node.settings.timing();
     for link in node.mesh.peers() {

@@ -2,8 +2,8 @@
 
 use rung_api::IssuedCertificate;
 use rung_control_plane::Command;
-use rung_control_plane::command::CertificateCommand;
 use rung_control_plane::state::Trouble;
+use rung_control_plane::state::command::CertificateCommand;
 use rung_proto::{Code, Failure};
 
 use crate::control::ProposeFailure;

@@ -19,15 +19,16 @@ use rung_api::{
     AlertChange, BackupChange, CertificateChange, Change, ChangeAnswer, ChangeRequest, Token,
     TokenCreated, TokenRequest,
 };
-use rung_control_plane::bindings;
-use rung_control_plane::idempotency::{Decision, IdempotencyKey};
-use rung_control_plane::plan::Prepared;
-use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::{
+use rung_control_plane::plans::Prepared;
+use rung_control_plane::queries::bindings;
+use rung_control_plane::state::idempotency::{Decision, IdempotencyKey};
+use rung_control_plane::state::sealed::Sealed;
+use rung_control_plane::state::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
 };
 use rung_control_plane::state::{NodeRecord, PublicAddress};
-use rung_control_plane::{Answer, Command, State, formats, plan as plan_change, release_history};
+use rung_control_plane::state::{formats, release_history};
+use rung_control_plane::{Answer, Command, State, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role, encoding};
 use rung_transport::{CertificateAuthority, JoinToken, csr_public_key};
@@ -236,7 +237,7 @@ impl LeaderRequests {
         if let Some(source) = &request.source
             && state.format >= release_history::FORMAT
         {
-            release_history::record_source(&mut new, source);
+            rung_control_plane::plans::record_source(&mut new, source);
         }
         if request.dry_run {
             let steps = new.steps.iter().map(|step| step.name.clone()).collect();
@@ -308,7 +309,7 @@ impl LeaderRequests {
         }
     }
 
-    fn key(&self) -> Result<rung_control_plane::sealed::ClusterKey, Failure> {
+    fn key(&self) -> Result<rung_control_plane::state::sealed::ClusterKey, Failure> {
         self.control.cluster_key().ok_or_else(|| {
             Failure::new(Code::Internal, "this voter does not have the cluster key")
                 .next("`ctl move control` to another node, and report this")
@@ -396,12 +397,13 @@ impl LeaderRequests {
 
     fn tokens(&self) -> Vec<Token> {
         let secrets = self.secrets();
-        let describe = |(hash, record): (&Hash, &rung_control_plane::secrets::TokenRecord)| Token {
-            id: token_id(hash),
-            created_by: record.created_by.clone(),
-            expires_ms: record.expires_ms,
-            uses_left: record.uses_left,
-        };
+        let describe =
+            |(hash, record): (&Hash, &rung_control_plane::state::secrets::TokenRecord)| Token {
+                id: token_id(hash),
+                created_by: record.created_by.clone(),
+                expires_ms: record.expires_ms,
+                uses_left: record.uses_left,
+            };
         secrets.tokens.iter().map(describe).collect()
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_api::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, RouteOrder, TrafficTop};
-use rung_control_plane::secrets::MASKING_FORMAT;
+use rung_control_plane::state::secrets::MASKING_FORMAT;
 use rung_logs::Filter;
 use rung_proto::{Code, Failure, NodeId, Role};
 use tokio::sync::mpsc;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rung_api::NodeState;
-use rung_control_plane::view::Liveness;
+use rung_control_plane::queries::view::Liveness;
 use rung_control_plane::{State, View};
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::NodeId;

@@ -9,10 +9,11 @@ use rung_api::soft::first_generation;
 use rung_api::{
     ChangeAnswer, ChangeRequest, ExternalAccount, Scaling, Token, TokenCreated, TokenRequest,
 };
-use rung_control_plane::bindings::{ByRole, password_fields};
-use rung_control_plane::command::AlertCommand;
-use rung_control_plane::idempotency::IdempotencyKey;
-use rung_control_plane::restore::Restore;
+use rung_control_plane::state::bindings::ByRole;
+use rung_control_plane::state::bindings::password_fields;
+use rung_control_plane::state::command::AlertCommand;
+use rung_control_plane::state::idempotency::IdempotencyKey;
+use rung_control_plane::state::restore::Restore;
 use rung_control_plane::state::{Pin, PublicAddress};
 use rung_control_plane::{Delta, State};
 use rung_proto::format::first_format;
@@ -291,7 +292,7 @@ pub enum LeaderRequest {
     /// Commits a step of a physical restore. Format 14.
     StageRestore {
         database: String,
-        command: rung_control_plane::databases::staging::StagingCommand,
+        command: rung_control_plane::state::staging::StagingCommand,
     },
     /// Starts a restore. Format 10.
     Restore(Box<RestoreRequest>),

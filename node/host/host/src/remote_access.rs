@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rung_admin::{Answer, RemoteBackend};
 use rung_api::{Operator, OperatorRole};
-use rung_control_plane::operators::require_app_users;
+use rung_control_plane::queries::operators::require_app_users;
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rung_runtime::TaskResult;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use rung_api::{LogMatch, LogSearch, RouteOrder};
-use rung_control_plane::rollout::{self, Verdict, Watching};
+use rung_control_plane::decisions::rollout::{self, Verdict, Watching};
 use rung_control_plane::{Command, State};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 

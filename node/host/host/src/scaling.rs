@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rung_control_plane::autoscale::Autoscaler;
+use rung_control_plane::decisions::autoscale::Autoscaler;
 use rung_proto::{Code, Failure};
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 

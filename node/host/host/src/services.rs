@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use rung_api::soft::NodeSoftState;
 use rung_consensus::ByteStream;
-use rung_control_plane::sealed::ClusterKey;
+use rung_control_plane::state::sealed::ClusterKey;
 use rung_proto::{Code, Failure, encoding};
 use rung_runtime::service as handler;
 use rung_transport::{CallRefusal, IncomingCall, JoinHandler};

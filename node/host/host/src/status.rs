@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use rung_api::{Cluster, ControlRole, Node, NodeState, Operation, RoleCount, Status, VERSION};
-use rung_control_plane::links::CutLinks;
-use rung_control_plane::rules::{Owners, has_role, owners, rules};
+use rung_control_plane::decisions::formats;
+use rung_control_plane::queries::links::CutLinks;
+use rung_control_plane::queries::roles::{has_role, owners};
+use rung_control_plane::state::rules::{Owners, rules};
 use rung_control_plane::state::{NodeRecord, Pin};
-use rung_control_plane::{State, View, formats};
+use rung_control_plane::{State, View};
 use rung_proto::{NodeId, Role};
 
 const FINISHED_OPERATIONS: usize = 10;
@@ -48,7 +50,7 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         };
         roles.insert(role, count(want.min(state.nodes.len()), have));
     }
-    let round_trips = rung_control_plane::regions::round_trips(state, view).into_iter();
+    let round_trips = rung_control_plane::queries::regions::round_trips(state, view).into_iter();
     let round_trips = round_trips.map(|(between, micros)| {
         let distant = !state.scheduling.regions.are_near(&between.0, &between.1);
         rung_api::RoundTrip { between, micros, distant }
@@ -62,7 +64,9 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         roles,
         shares: state.shares.clone(),
         round_trips: round_trips.collect(),
-        platforms: rung_control_plane::platforms(state, view).into_iter().collect(),
+        platforms: rung_control_plane::decisions::runs::platforms(state, view)
+            .into_iter()
+            .collect(),
     }
 }
 
@@ -108,13 +112,13 @@ fn operations(state: &State) -> Vec<Operation> {
             }
             true
         })
-        .map(rung_control_plane::operation::OperationRecord::to_api)
+        .map(rung_control_plane::state::operation::OperationRecord::to_api)
         .collect()
 }
 
 /// Single points of failure and what is not as wanted.
 fn warnings(state: &State, view: &View) -> Vec<String> {
-    let faults = rung_control_plane::storage::faults(state, view).into_iter();
+    let faults = rung_control_plane::queries::storage::faults(state, view).into_iter();
     let mut warnings = Vec::from_iter(faults.map(|fault| fault.finding.message.clone()));
     let up = |node: &&NodeId| view.is_up(**node);
     let voters_up = view.voters.iter().filter(up).count();
@@ -137,8 +141,8 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
         _ => {}
     }
     warnings.extend(CutLinks::of(view).outages(state).into_iter().map(|outage| outage.summary));
-    warnings.extend(rung_control_plane::restore::warnings(state));
-    warnings.extend(rung_control_plane::passwords::warnings(state));
+    warnings.extend(rung_control_plane::queries::restore::warnings(state));
+    warnings.extend(rung_control_plane::queries::passwords::warnings(state));
     let waited_for = formats::waited_for(state, view);
     if !waited_for.is_empty() {
         warnings.push(format!(

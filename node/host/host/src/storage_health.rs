@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rung_api::Finding;
 use rung_api::soft::{Reversions, StorageFault};
-use rung_control_plane::storage::FORMAT;
+use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{Inbox, Reply};
 use rung_transport::{IncomingCall, join_request};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use rung_api::{Alert, AlertRule};
 use rung_control_plane::State;
-use rung_control_plane::command::AlertCommand;
 use rung_control_plane::state::MAX_FIRING_PER_RULE;
+use rung_control_plane::state::command::AlertCommand;
 
 use crate::rules::{self, Backlogs, Breach, Inputs, Verdict, Verdicts};
 use crate::text::{one_line, stable_id};

@@ -13,11 +13,11 @@ use std::net::SocketAddr;
 
 use rung_api::soft::NodeSoftState;
 use rung_api::{Alert, AlertChange, AlertEndpoint, Change, History, NodeState};
-use rung_control_plane::command::AlertCommand;
-use rung_control_plane::plan::Prepared;
-use rung_control_plane::sealed::ClusterKey;
+use rung_control_plane::plans::Prepared;
+use rung_control_plane::queries::view::Liveness;
+use rung_control_plane::state::command::AlertCommand;
+use rung_control_plane::state::sealed::ClusterKey;
 use rung_control_plane::state::{AlertSettings, AppRecord, NodeRecord};
-use rung_control_plane::view::Liveness;
 use rung_control_plane::{Command, Machine, Proposal, State, View, plan};
 use rung_proto::{Failure, Incarnation, NodeId};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_control_plane::plan::no_backups;
+use rung_control_plane::plans::no_backups;
 use rung_control_plane::state::StoreKind;
 use rung_host::Host;
 use rung_host::clock::now_ms;

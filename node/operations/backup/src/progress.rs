@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use rung_api::BackupProgress;
-use rung_control_plane::restore::PARTIAL_FORMAT;
+use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 
 const MAX_PROBLEM_CHARS: usize = 400;

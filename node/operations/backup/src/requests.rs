@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rung_admin::{RoleRequest, Verb};
 use rung_api::{BackupClaim, BackupSetup, BackupStatus};
-use rung_control_plane::formats;
-use rung_control_plane::plan::no_backups;
+use rung_control_plane::decisions::formats;
+use rung_control_plane::plans::no_backups;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
@@ -38,7 +38,7 @@ async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupClaim, Fai
     let state = backups.host.control.state();
     if state.format < BACKUPS_SINCE {
         let waited_for = formats::waited_for(&state, &backups.host.view());
-        return Err(formats::not_yet("an off-site backup", &waited_for));
+        return Err(rung_control_plane::state::formats::not_yet("an off-site backup", &waited_for));
     }
     let cluster = &state.cluster;
     let repository =

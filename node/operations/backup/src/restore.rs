@@ -1,6 +1,6 @@
 //! Restores from a backup target: of one app in a running cluster, or of a whole cluster.
 //!
-//! Each app is restored by one operation, which `rung_control_plane::plan::restore` plans. The
+//! Each app is restored by one operation, which `rung_control_plane::plans::restore` plans. The
 //! [`runner`] on every node carries out its steps.
 
 mod alerts;
@@ -14,8 +14,8 @@ mod runner;
 mod selection;
 
 use rung_api::{AppRestoreRequest, ChangeAnswer};
-use rung_control_plane::plan::no_backups;
-use rung_control_plane::restore::PARTIAL_FORMAT;
+use rung_control_plane::plans::no_backups;
+use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
 use rung_proto::{Code, Failure};

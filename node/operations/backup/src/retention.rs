@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rung_control_plane::command::BackupCommand;
 use rung_control_plane::state::DatabaseRecord;
+use rung_control_plane::state::command::BackupCommand;
 use rung_control_plane::{Command, State};
 use rung_host::clock::now_ms;
 use rung_proto::Failure;
@@ -133,7 +133,7 @@ async fn delete_all(folder: &Repository) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use rung_control_plane::restore::PARTIAL_FORMAT;
+    use rung_control_plane::state::restore::PARTIAL_FORMAT;
     use rung_control_plane::{Machine, Proposal};
 
     use super::*;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use rung_api::TrialRestore;
 use rung_control_plane::Command;
-use rung_control_plane::command::BackupCommand;
-use rung_control_plane::restore::{PARTIAL_FORMAT, is_damage};
+use rung_control_plane::queries::restore::is_damage;
+use rung_control_plane::state::command::BackupCommand;
+use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_control_plane::state::{BackupRecord, DatabaseRecord, StoreKind};
 use rung_host::clock::now_ms;
 use rung_proto::{Code, Failure, NodeId};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use rung_control_plane::restore::PARTIAL_FORMAT;
+use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_proto::Failure;
 use rung_repository::Repository;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use rung_api::{Event, Marker};
 use rung_control_plane::State;
-use rung_control_plane::failovers::Failover;
+use rung_control_plane::queries::failovers::Failover;
 use rung_series::Cluster;
 
 pub fn of_event(event: &Event) -> Option<Marker> {

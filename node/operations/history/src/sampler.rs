@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use rung_admin::Backend;
-use rung_control_plane::failovers::Failovers;
+use rung_control_plane::queries::failovers::Failovers;
 use rung_host::clock::now_ms;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{Sampler, until_next_sample};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_api::{Binary, UpgradePhase};
-use rung_control_plane::upgrade::{self, Instruction};
+use rung_control_plane::queries::upgrade::{self, Instruction};
 use rung_launcher::{Fingerprint, Record, Trial};
 use rung_proto::OperationId;
 use rung_proto::format::FORMAT;
@@ -59,7 +59,11 @@ impl Actor for Upgrader {
         }
         let operation = match &status.attempt {
             Some((id, _)) if status.is_on_trial() => state.operations.get(id),
-            _ => state.operations.values().rev().find(|it| it.kind == upgrade::KIND),
+            _ => state
+                .operations
+                .values()
+                .rev()
+                .find(|it| it.kind == rung_control_plane::state::upgrade::KIND),
         };
         let Some(operation) = operation else { return Ok(()) };
         let Some(instruction) = upgrade::instruction(operation, self.upgrades.host.id) else {

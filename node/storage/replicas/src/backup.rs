@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use rung_api::soft::CopyState;
 use rung_api::{BackupDone, RestoreDone};
 use rung_control_plane::State;
-use rung_control_plane::databases::copies;
+use rung_control_plane::queries::databases::copies;
 use rung_control_plane::state::Scheduling;
 use rung_proto::{Code, Failure, GroupId, NodeId};
 use rung_shard::{Cancel, ReadLevel, Shard, ShardError};

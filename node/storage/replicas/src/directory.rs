@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use rung_api::soft::{CopyKind, CopyState};
-use rung_control_plane::databases::shards_told;
+use rung_control_plane::queries::databases::shards_told;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_shard::{Copy, Database, Directory, ShardPlace};

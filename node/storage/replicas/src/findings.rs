@@ -2,8 +2,8 @@
 
 use rung_api::soft::{CopyState, CopyStatus, ScrubStatus};
 use rung_api::{DatabaseArchive, Finding, Severity};
-use rung_control_plane::databases::recovery;
-use rung_control_plane::lifecycle::lost_members;
+use rung_control_plane::queries::databases::recovery;
+use rung_control_plane::queries::lifecycle::lost_members;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;

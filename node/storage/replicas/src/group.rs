@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use rung_api::soft::{CopyKind, CopyState};
 use rung_consensus::Group;
-use rung_control_plane::databases::{
-    Blobs, MemberStep, Seen, Wanted, acting_witness, best_voters, copies, member_step,
-};
+use rung_control_plane::decisions::databases::{MemberStep, Seen, Wanted, member_step};
+use rung_control_plane::queries::databases::{Blobs, acting_witness, best_voters, copies};
+use rung_control_plane::queries::upgrade::preferred_primary;
 use rung_control_plane::state::ShardRecord;
-use rung_control_plane::upgrade::preferred_primary;
 use rung_control_plane::{State, View};
 use rung_proto::NodeId;
 use rung_shard::Shard;

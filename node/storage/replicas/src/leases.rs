@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_consensus::LeaseConfig;
-use rung_control_plane::formats::CURRENT_READS_FORMAT;
+use rung_control_plane::state::formats::CURRENT_READS_FORMAT;
 use rung_host::Host;
 use rustix::time::{ClockId, clock_gettime};
 

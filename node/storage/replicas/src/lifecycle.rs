@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use rung_api::soft::CopyState;
 use rung_consensus::{GroupConfig, OpenError};
+use rung_control_plane::queries::storage;
 use rung_control_plane::state::StoreKind;
-use rung_control_plane::storage;
 use rung_proto::{Code, Failure, Generation, GroupId, encoding};
 use rung_shard::{CopyState as ShardState, First, Shard, ShardConfig, Stop};
 use tokio::time::Instant;

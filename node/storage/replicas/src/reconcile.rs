@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rung_api::soft::{CopyState, Shared};
-use rung_control_plane::databases::staging::replaced_by;
-use rung_control_plane::databases::{Blobs, copies};
+use rung_control_plane::queries::databases::{Blobs, copies};
 use rung_control_plane::state::ShardRecord;
+use rung_control_plane::state::staging::replaced_by;
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_proto::NodeId;

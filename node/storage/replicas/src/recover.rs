@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rung_api::soft::{CopyPosition, CopyState, LogPlace, SealedCopy, Shared};
 use rung_consensus::{Consensus, Divergence, Position as LogPosition};
 use rung_control_plane::State;
-use rung_control_plane::databases::staging::replaced_by;
+use rung_control_plane::state::staging::replaced_by;
 use rung_control_plane::state::{RecoveryRecord, RetiredGroup, ShardRecord};
 use rung_pages::Position;
 use rung_proto::{Code, Digest, Failure, GroupId, NodeId};

@@ -9,8 +9,8 @@ use rung_api::soft::{
     ArchiveStatus, CopyState, CopyStatus, ScrubStatus, SealedCopy, first_generation,
 };
 use rung_backup::Backups;
-use rung_control_plane::databases::staging::replaced_by;
 use rung_control_plane::state::StoreKind;
+use rung_control_plane::state::staging::replaced_by;
 use rung_host::Host;
 use rung_proto::GroupId;
 use rung_runtime::Inbox;

@@ -2,8 +2,8 @@
 
 use rung_api::soft::{CopyKind, CopyState, ScrubStatus};
 use rung_api::{DatabaseArchive, DatabaseReplica, DatabaseShard, Engine};
-use rung_control_plane::databases::recovery;
-use rung_control_plane::lifecycle::ReplicaState;
+use rung_control_plane::queries::databases::recovery;
+use rung_control_plane::queries::lifecycle::ReplicaState;
 use rung_control_plane::state::{ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use rung_api::soft::{CopyKind, CopyState, CopyStatus, LogPlace};
 use rung_consensus::Consensus;
-use rung_control_plane::databases::{Blobs, copies, is_to_vote};
-use rung_control_plane::operation::VOTE_FORMAT;
+use rung_control_plane::queries::databases::{Blobs, copies, is_to_vote};
 use rung_control_plane::state::StoreKind;
+use rung_control_plane::state::operation::VOTE_FORMAT;
 use rung_control_plane::{State, View};
 use rung_host::soft_state::Urgency;
 use rung_proto::{GroupId, NodeId};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use rung_api::soft::{CopyKind, CopyStatus, ReplicaUse};
-use rung_control_plane::databases::staging::staged_name;
+use rung_control_plane::state::staging::staged_name;
 use rung_control_plane::state::{Scheduling, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::soft_state::Urgency;

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use rung_api::soft::{LogPlace, first_generation};
-use rung_control_plane::generation::{Replica, Told};
+use rung_control_plane::plans::generation::{Replica, Told};
 use rung_proto::{Code, Failure, Generation};
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Ports that are closed, or that will be when a role needs them.
 
 use rung_api::{Finding, Severity};
-use rung_control_plane::rules::rules;
 use rung_control_plane::state::Pin;
+use rung_control_plane::state::rules::rules;
 use rung_control_plane::{State, View};
 use rung_proto::Role;
 

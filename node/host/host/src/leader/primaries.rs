@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rung_control_plane::failovers::{Failover, Failovers};
+use rung_control_plane::queries::failovers::{Failover, Failovers};
 use rung_control_plane::{Command, State};
 
 use crate::host::Host;

@@ -2,9 +2,9 @@
 
 use rung_api::AlertEndpoint;
 use rung_control_plane::Command;
-use rung_control_plane::command::AlertCommand;
-use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::alert_purpose;
+use rung_control_plane::state::command::AlertCommand;
+use rung_control_plane::state::sealed::Sealed;
+use rung_control_plane::state::secrets::alert_purpose;
 use rung_proto::{Code, Failure, encoding};
 
 use super::LeaderRequests;

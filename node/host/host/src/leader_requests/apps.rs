@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use rung_control_plane::bindings;
-use rung_control_plane::command::Environment;
-use rung_control_plane::passwords::{current_ids, current_name, orphaned_roles};
-use rung_control_plane::plan::{Prepared, merge_env};
-use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::env_purpose;
+use rung_control_plane::plans::{Prepared, merge_env};
+use rung_control_plane::queries::bindings;
+use rung_control_plane::queries::passwords::{current_ids, current_name, orphaned_roles};
 use rung_control_plane::state::ReleaseRecord;
+use rung_control_plane::state::command::Environment;
+use rung_control_plane::state::sealed::Sealed;
+use rung_control_plane::state::secrets::env_purpose;
 use rung_proto::{Code, Digest, Failure, encoding};
 
 use super::LeaderRequests;

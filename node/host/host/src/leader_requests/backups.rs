@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use rung_api::{AlertEndpoint, BackupSecrets, TsigSecret};
 use rung_control_plane::State;
-use rung_control_plane::command::Environment;
-use rung_control_plane::plan::no_backups;
-use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::{
+use rung_control_plane::plans::no_backups;
+use rung_control_plane::state::command::Environment;
+use rung_control_plane::state::sealed::Sealed;
+use rung_control_plane::state::secrets::{
     ACME_PURPOSE, BACKUP_PURPOSE, alert_purpose, certificate_purpose, env_purpose, tsig_purpose,
 };
 use rung_proto::{Code, Failure, encoding};

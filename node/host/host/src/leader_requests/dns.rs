@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use rung_api::{GeoDatabase, SecondaryChange, TsigSecret};
-use rung_control_plane::plan::Prepared;
-use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::tsig_purpose;
+use rung_control_plane::plans::Prepared;
+use rung_control_plane::state::sealed::Sealed;
+use rung_control_plane::state::secrets::tsig_purpose;
 use rung_proto::{Code, Failure, encoding};
 
 use super::LeaderRequests;

@@ -3,8 +3,10 @@
 
 use rung_admin::access::{self, Right};
 use rung_api::{Change, ChangeRequest, Operator, OperatorRole, Purge};
-use rung_control_plane::operators::{ACCESS_NOTE, forbidden_domain};
-use rung_control_plane::{Command, State, sandbox};
+use rung_control_plane::queries::operators::forbidden_domain;
+use rung_control_plane::queries::sandbox;
+use rung_control_plane::state::ACCESS_NOTE;
+use rung_control_plane::{Command, State};
 use rung_proto::{Code, Digest, Failure};
 
 use super::LeaderRequests;
@@ -68,7 +70,7 @@ impl LeaderRequests {
         let (manifest, _) = self.bundles.manifest(bundle).await?;
         Right::Operate(&manifest.name).check(operator)?;
         sandbox::authorize_release(operator, &manifest)?;
-        rung_control_plane::services::authorize(operator, &manifest, state)?;
+        rung_control_plane::queries::services::authorize(operator, &manifest, state)?;
         let Some(domain) = forbidden_domain(&operator.grant, &manifest, state) else {
             return Ok(());
         };

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use rung_control_plane::bindings::{bound_roles, credential_name};
-use rung_control_plane::command::Environment;
-use rung_control_plane::plan::{Prepared, Verifiers};
-use rung_control_plane::secrets::env_purpose;
-use rung_control_plane::{State, passwords};
+use rung_control_plane::State;
+use rung_control_plane::plans::{Prepared, Verifiers};
+use rung_control_plane::queries::bindings::{bound_roles, credential_name};
+use rung_control_plane::queries::passwords;
+use rung_control_plane::state::command::Environment;
+use rung_control_plane::state::secrets::env_purpose;
 use rung_proto::{Code, Failure, Role, encoding};
 use rung_scram::ScramVerifier;
 
@@ -40,7 +41,7 @@ impl LeaderRequests {
     }
 
     fn new_verifier(&self, state: &State, role: Role, owner: &str) -> Result<String, Failure> {
-        let id = match state.format >= passwords::FORMAT {
+        let id = match state.format >= rung_control_plane::state::passwords::FORMAT {
             true => format!("#{:016x}", rand::random::<u64>()),
             false => String::new(),
         };

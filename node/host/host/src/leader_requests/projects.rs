@@ -4,10 +4,10 @@
 //! changed, without allowing guesses at its secrets, and a rollback finds its earlier values.
 
 use rung_bundle::manifest::project::{Execution, Login, MountSource, Project, SEALED_PREFIX};
-use rung_control_plane::command::Environment;
-use rung_control_plane::plan::merge_env;
-use rung_control_plane::sealed::Sealed;
-use rung_control_plane::secrets::env_purpose;
+use rung_control_plane::plans::merge_env;
+use rung_control_plane::state::command::Environment;
+use rung_control_plane::state::sealed::Sealed;
+use rung_control_plane::state::secrets::env_purpose;
 use rung_proto::{Code, Failure, encoding};
 
 use super::LeaderRequests;

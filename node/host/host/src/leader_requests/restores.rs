@@ -1,13 +1,14 @@
 //! Starts restores, and authorizes the nodes that carry out their steps.
 
 use rung_api::ChangeAnswer;
-use rung_control_plane::command::DatabaseCommand;
-use rung_control_plane::databases::staging::StagingCommand;
-use rung_control_plane::passwords::orphaned_roles;
-use rung_control_plane::plan::{self, Prepared, no_backups};
-use rung_control_plane::restore::ForeignTarget;
-use rung_control_plane::secrets::{BACKUP_PURPOSE, env_purpose};
-use rung_control_plane::{Answer, Command, bindings};
+use rung_control_plane::plans::{Prepared, no_backups};
+use rung_control_plane::queries::bindings;
+use rung_control_plane::queries::passwords::orphaned_roles;
+use rung_control_plane::state::command::DatabaseCommand;
+use rung_control_plane::state::restore::ForeignTarget;
+use rung_control_plane::state::secrets::{BACKUP_PURPOSE, env_purpose};
+use rung_control_plane::state::staging::StagingCommand;
+use rung_control_plane::{Answer, Command};
 use rung_proto::{Failure, OperationId, encoding};
 
 use super::{LeaderRequests, internal};
@@ -30,7 +31,8 @@ impl LeaderRequests {
         let (source, prepared) = self.prepare_restore(request).map_err(ProposeFailure::Refused)?;
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
-        let new = plan::restore(&request.restore, source, prepared, &state, &view);
+        let new =
+            rung_control_plane::plans::restore(&request.restore, source, prepared, &state, &view);
         let new = new.map_err(ProposeFailure::Refused)?;
         if request.dry_run {
             let steps = new.steps.into_iter().map(|step| step.name).collect();

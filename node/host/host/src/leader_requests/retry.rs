@@ -1,7 +1,7 @@
-//! Retries of changes whose response was lost; see `rung_control_plane::idempotency`.
+//! Retries of changes whose response was lost; see `rung_control_plane::state::idempotency`.
 
 use rung_api::{ChangeAnswer, ChangeRequest};
-use rung_control_plane::idempotency::{Decision, IdempotencyKey, KeyStatus};
+use rung_control_plane::state::idempotency::{Decision, IdempotencyKey, KeyStatus};
 use rung_control_plane::{Command, State};
 use rung_proto::{Code, Failure};
 

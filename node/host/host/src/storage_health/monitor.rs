@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rand::seq::IteratorRandom;
-use rung_control_plane::storage::{FORMAT, needs_node};
+use rung_control_plane::queries::storage::{FORMAT, needs_node};
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult};
 use rung_transport::Lane;
@@ -146,7 +146,7 @@ impl Monitor {
         let mean = (self.syncs.1 - micros).checked_div(self.syncs.0 - count);
         self.latency.sample(mean.map(Duration::from_micros), self.is_syncing);
         if let Some(left) = self.latency.probation() {
-            let (host, kind) = (&self.host, rung_control_plane::storage::PROBATION);
+            let (host, kind) = (&self.host, rung_control_plane::queries::storage::PROBATION);
             host.storage_health.report(
                 host.id,
                 kind,

@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rand::seq::IteratorRandom;
 use rung_control_plane::State;
-use rung_control_plane::storage::FORMAT;
+use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::{Code, Failure, Incarnation};
 use rung_transport::identify_seed;
 use rung_wal::Wal;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rung_consensus::{GroupRole, GroupStatus};
-use rung_control_plane::storage::FORMAT;
+use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::Role;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 

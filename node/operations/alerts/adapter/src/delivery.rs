@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rung_alerts::{Notification, Outbox, SEND_TIMEOUT, SendError, accepts_groups, due, send};
 use rung_api::Delivered;
 use rung_control_plane::State;
-use rung_control_plane::command::AlertCommand;
+use rung_control_plane::state::command::AlertCommand;
 use rung_host::clock::now_ms;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::time::sleep;

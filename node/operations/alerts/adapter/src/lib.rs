@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
 use rung_api::Finding;
-use rung_control_plane::command::AlertCommand;
+use rung_control_plane::state::command::AlertCommand;
 use rung_control_plane::{State, View};
 use rung_history::Recorder;
 use rung_host::protocol::LeaderRequest;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rung_alerts::{Notification, Outbox, QuorumWatch, SendError, due, has_quorum, send};
 use rung_api::Alert;
 use rung_control_plane::State;
-use rung_control_plane::command::AlertCommand;
+use rung_control_plane::state::command::AlertCommand;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::task::spawn_blocking;
 

@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 
 use rung_control_plane::State;
-use rung_control_plane::certificates::{covers, hosts, shown};
+use rung_control_plane::decisions::certificates::{covers, hosts, shown};
 
 use super::{Breach, Verdict, Verdicts};
 use crate::text::time;

@@ -2,8 +2,8 @@
 //! and the end of `quorum-lost`.
 
 use rung_api::{AlertRule, NodeState};
-use rung_control_plane::links::CutLinks;
-use rung_control_plane::losses::FailureDomain;
+use rung_control_plane::queries::links::CutLinks;
+use rung_control_plane::queries::losses::FailureDomain;
 use rung_control_plane::state::NodeRecord;
 use rung_control_plane::{State, View};
 
@@ -56,7 +56,7 @@ pub(super) fn storage(state: &State, view: &View) -> Verdicts {
             verdicts.insert(alert.subject.clone(), Verdict::Clear(reason));
         }
     }
-    for fault in rung_control_plane::storage::faults(state, view) {
+    for fault in rung_control_plane::queries::storage::faults(state, view) {
         let (name, summary) = (state.node_name(fault.node), fault.finding.message.clone());
         let breach = Breach { summary, node: Some(name.clone()), ..Breach::default() };
         verdicts.insert(format!("{name}/{}", fault.kind), Verdict::Breached(breach));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rung_api::soft::{InstanceState, InstanceStatus};
-use rung_control_plane::instances::is_judged;
+use rung_control_plane::decisions::instances::is_judged;
 use rung_control_plane::state::{AppRecord, InstanceRecord};
 use rung_control_plane::{State, View};
 

@@ -1,7 +1,8 @@
 //! The rules `store-down` and `role-down`.
 
 use rung_api::soft::CopyState;
-use rung_control_plane::rules::{owners, rules};
+use rung_control_plane::queries::roles::owners;
+use rung_control_plane::state::rules::rules;
 use rung_control_plane::state::{DatabaseRecord, Pin, ShardRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_proto::Role;

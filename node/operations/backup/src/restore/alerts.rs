@@ -1,7 +1,7 @@
 //! Restores the receivers and rules of alerts.
 
 use rung_control_plane::Command;
-use rung_control_plane::command::AlertCommand;
+use rung_control_plane::state::command::AlertCommand;
 use rung_host::Host;
 use rung_proto::Failure;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use rung_api::{ChangeAnswer, DnsChange, StepState};
-use rung_control_plane::command::CertificateCommand;
-use rung_control_plane::operation::{OperationRecord, Work};
 use rung_control_plane::reconcile::app_subject;
-use rung_control_plane::restore::{self, RestoreTask};
+use rung_control_plane::state::command::CertificateCommand;
+use rung_control_plane::state::operation::{OperationRecord, Work};
+use rung_control_plane::state::restore::{self, RestoreTask};
 use rung_control_plane::{Command, State};
 use rung_host::Host;
 use rung_host::clock::now_ms;

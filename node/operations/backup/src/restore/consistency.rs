@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use rung_control_plane::restore::utc;
 use rung_control_plane::state::StoreKind;
+use rung_control_plane::state::words::utc;
 use rung_proto::Failure;
 
 use crate::CatalogStore;

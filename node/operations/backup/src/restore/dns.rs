@@ -2,7 +2,7 @@
 
 use rung_api::GeoDatabase;
 use rung_control_plane::Command;
-use rung_control_plane::command::{GeoCommand, SecondaryCommand};
+use rung_control_plane::state::command::{GeoCommand, SecondaryCommand};
 use rung_proto::Failure;
 use rung_repository::Repository;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rung_api::BackupProgress;
-use rung_control_plane::lifecycle::lost_nodes;
-use rung_control_plane::restore::utc;
+use rung_control_plane::queries::lifecycle::lost_nodes;
+use rung_control_plane::state::words::utc;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use tokio::time::{Instant, sleep};

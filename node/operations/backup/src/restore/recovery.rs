@@ -214,7 +214,8 @@ fn occupied(data: &Path) -> Failure {
 }
 
 fn unfinished(data: &Path, journal: &Journal) -> Failure {
-    let time = journal.at_ms.map(|ms| format!(" --at {}", rung_control_plane::restore::utc(ms)));
+    let time =
+        journal.at_ms.map(|ms| format!(" --at {}", rung_control_plane::state::words::utc(ms)));
     let flags = format!("--restore {}{}", journal.target, time.unwrap_or_default());
     Failure::new(Code::Config, format!("the restore into {} has not finished", data.display()))
         .because("some apps may be missing")

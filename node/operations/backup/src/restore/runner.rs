@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_api::soft::RestoreStatus;
-use rung_control_plane::restore::{RestoreTask, utc};
+use rung_control_plane::state::restore::RestoreTask;
+use rung_control_plane::state::words::utc;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::{Code, Failure, OperationId};
 use rung_repository::Repository;

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use rung_control_plane::restore::{BackedUpStore, Restore, is_damage, utc};
+use rung_control_plane::queries::restore::is_damage;
+use rung_control_plane::state::restore::{BackedUpStore, Restore};
+use rung_control_plane::state::words::utc;
 use rung_host::clock::now_ms;
 use rung_host::protocol::{RestoreRequest, SecretVariables};
 use rung_proto::{Code, Digest, Failure};

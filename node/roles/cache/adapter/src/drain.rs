@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_control_plane::placement;
+use rung_control_plane::decisions::placement;
 use rung_proto::Role;
 use tokio::time::{Instant, sleep};
 

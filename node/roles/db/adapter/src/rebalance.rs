@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rung_api::soft::ShardStatus;
 use rung_control_plane::View;
-use rung_control_plane::databases::staging::has_previous_replicas;
+use rung_control_plane::queries::databases::staging::has_previous_replicas;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::{Kept, Server, ShardKeeper};
 use rung_host::soft_state::Urgency;

@@ -8,7 +8,7 @@ use rung_admin::{RoleRequest, Verb};
 use rung_api::{
     ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
 };
-use rung_control_plane::databases::postgres;
+use rung_control_plane::queries::databases::postgres;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::role::{json, unknown_request};
 use rung_postgres_replicas::{archives, citus, migrate, settings};

@@ -1,7 +1,7 @@
 //! `ctl doctor` warnings about shards that are nearly full or much larger than the others.
 
 use rung_api::{Finding, Severity};
-use rung_control_plane::databases::shards_told;
+use rung_control_plane::queries::databases::shards_told;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;

@@ -7,7 +7,7 @@ use rung_api::{
     ShardAdvice, ShardInfo, ShardProposal, Shards, StatementFate, TableSpread, TableSpreadRequest,
 };
 use rung_control_plane::View;
-use rung_control_plane::databases::shards_told;
+use rung_control_plane::queries::databases::shards_told;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::Operator;
 use rung_proto::{Code, Failure, GroupId};

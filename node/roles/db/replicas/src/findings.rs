@@ -1,9 +1,9 @@
 //! What `ctl doctor` reports about PostgreSQL installations, upgrades and locks.
 
 use rung_api::{Finding, Severity};
-use rung_control_plane::databases::postgres as plan;
-use rung_control_plane::restore::utc;
+use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::DatabaseRecord;
+use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_proto::Role;

@@ -36,7 +36,7 @@ use std::sync::Arc;
 
 use rung_api::soft::CopyStatus;
 use rung_control_plane::State;
-use rung_control_plane::databases::postgres::upgrade::MOVE_PREFIX;
+use rung_control_plane::state::database_upgrades::MOVE_PREFIX;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
 use rung_db::PostgresPlaces;
 use rung_host::Host;

@@ -9,11 +9,11 @@ use rung_api::ArchiveSetting;
 use rung_api::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
 use rung_backup::Target;
 use rung_consensus::{Group, GroupConfig, OpenError};
-use rung_control_plane::databases::{MemberStep, postgres as plan};
-use rung_control_plane::lifecycle::copy_rate;
-use rung_control_plane::links::CutLinks;
+use rung_control_plane::decisions::databases::{MemberStep, postgres as plan};
+use rung_control_plane::queries::lifecycle::copy_rate;
+use rung_control_plane::queries::links::CutLinks;
+use rung_control_plane::queries::upgrade::preferred_primary;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
-use rung_control_plane::upgrade::preferred_primary;
 use rung_host::Host;
 use rung_postgres::{
     Answer, CoordinatorConfig, Doing, Entry, Home, Lease, Ledger, NewDatabase, Place,
@@ -124,7 +124,7 @@ pub async fn open_group(
         true => host.consensus.create(config, LedgerMachine(sender), &[host.id].into()).await?,
         false => match host.consensus.open(config.clone(), LedgerMachine(sender.clone())).await {
             Err(OpenError::Damaged { what, .. })
-                if host.control.state().format >= rung_control_plane::storage::FORMAT
+                if host.control.state().format >= rung_control_plane::queries::storage::FORMAT
                     && host.view().serving_primary(id).is_some_and(|node| node != host.id) =>
             {
                 host.report_damage(&database, &what, true);
@@ -342,7 +342,10 @@ impl OpenReplica {
             self.step = Some(cx.spawn(transfer));
             return None;
         }
-        match plan::next_step(&plan::copies(shard, state, view), &group)? {
+        match plan::next_step(
+            &rung_control_plane::queries::databases::postgres::copies(shard, state, view),
+            &group,
+        )? {
             MemberStep::HandOver(node) => Some(node),
             step => {
                 self.step = Some(cx.spawn(take_step(step, self.member.group.clone())));

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use futures_util::future::BoxFuture;
 use rung_backup::StoreRestore;
-use rung_control_plane::databases::postgres::citus;
+use rung_control_plane::queries::databases::postgres::citus;
 use rung_postgres::{
     Cut, DataDirectory, Home, OffsiteError, download, restorable_ranges, shard_folder,
 };

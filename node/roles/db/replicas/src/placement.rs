@@ -1,6 +1,6 @@
 //! Decides whether this node opens, keeps or deletes its replica of a database.
 
-use rung_control_plane::databases::postgres as plan;
+use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_host::Host;
@@ -82,7 +82,7 @@ fn may_leave(me: NodeId, group: GroupId, term: u64, view: &View) -> bool {
 mod tests {
     use rung_api::NodeState;
     use rung_api::soft::{CopyKind, CopyState, CopyStatus, NodeSoftState};
-    use rung_control_plane::view::Liveness;
+    use rung_control_plane::queries::view::Liveness;
     use rung_proto::Incarnation;
 
     use super::*;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_consensus::GroupRole;
-use rung_control_plane::databases::postgres as plan;
+use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
 use rung_postgres::NewDatabase;
 use rung_proto::GroupId;

@@ -1,6 +1,6 @@
 //! The restore path that archives and off-site backups share.
 
-use rung_control_plane::databases::staging::Layout;
+use rung_control_plane::state::staging::Layout;
 use rung_postgres::{Cut, DataDirectory, Home, Problem, Replayed};
 use rung_proto::{Code, Failure};
 use rung_storage::Replacement;

@@ -1,7 +1,7 @@
 //! Server settings: what this node's servers should run with, and what they do run with.
 
 use rung_api::DatabaseSetting;
-use rung_control_plane::databases::postgres::{rollout, settings};
+use rung_control_plane::queries::databases::postgres::{rollout, settings};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_postgres::{ServerSettings, current_settings};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rung_api::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
-use rung_control_plane::databases::postgres::copies;
+use rung_control_plane::queries::databases::postgres::copies;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
 use rung_db::PostgresPlace;
@@ -24,7 +24,7 @@ pub fn publish(replicas: &Replicas, state: &State) {
             snapshot.member.as_ref().and_then(|it| status(&database.name, number, shard, it));
         let restarting = snapshot.restarting.filter(|it| generation(shard, it.group).is_some());
         if snapshot.member.as_ref().is_some_and(|it| it.report().defect == Some(Defect::Damage)) {
-            let is_rebuilt = !rung_control_plane::storage::needs_replica(
+            let is_rebuilt = !rung_control_plane::queries::storage::needs_replica(
                 replicas.host.id,
                 shard,
                 &replicas.host.view(),

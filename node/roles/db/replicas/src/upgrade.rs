@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rung_api::soft::RestoreStatus;
-use rung_control_plane::databases::postgres::upgrade::{JobId, UpgradeJob};
+use rung_control_plane::queries::databases::postgres::upgrade::JobId;
+use rung_control_plane::state::database_upgrades::UpgradeJob;
 use rung_proto::{Failure, OperationId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::AbortHandle;

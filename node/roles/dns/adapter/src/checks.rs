@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rung_api::{Finding, Severity};
 use rung_control_plane::State;
-use rung_control_plane::certificates::is_public;
+use rung_control_plane::decisions::certificates::is_public;
 use rung_dns::{Zone, ZoneCheck, configured_resolvers, has_ds_record};
 use rung_host::Host;
 use rung_proto::{Code, Failure};

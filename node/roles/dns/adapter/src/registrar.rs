@@ -1,8 +1,9 @@
 //! What `ctl doctor` reports when the name servers differ from those at the registrars.
 
 use rung_api::{Finding, Severity};
-use rung_control_plane::certificates::is_public;
-use rung_control_plane::{State, name_servers};
+use rung_control_plane::State;
+use rung_control_plane::decisions::certificates::is_public;
+use rung_control_plane::state::name_servers;
 use rung_host::doctor::finding;
 
 use crate::zones;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use rung_api::DnsRecord;
 use rung_control_plane::State;
+use rung_control_plane::queries::upgrade::withdrawn_node;
 use rung_control_plane::state::{AppRecord, NodeRecord};
-use rung_control_plane::upgrade::withdrawn_node;
 use rung_dns::{LbTarget, Locations, NameServer, Zone, Zones};
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::{NodeId, Prefix, Role};
@@ -30,7 +30,7 @@ pub fn name_servers(domain: &str, state: &State) -> Vec<NameServer> {
         name: format!("ns{number}.{domain}"),
         addresses: node.advertised(),
     };
-    rung_control_plane::name_servers::numbered(state).into_iter().map(server).collect()
+    rung_control_plane::state::name_servers::numbered(state).into_iter().map(server).collect()
 }
 
 /// Every domain that is answered for, with the app that has it.

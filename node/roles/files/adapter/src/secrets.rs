@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rung_control_plane::bindings::credential_name;
-use rung_control_plane::{State, passwords};
+use rung_control_plane::State;
+use rung_control_plane::queries::bindings::credential_name;
+use rung_control_plane::queries::passwords;
 use rung_host::Host;
 use rung_proto::{Failure, Role, encoding};
 use tokio::task::spawn_blocking;

@@ -1,7 +1,7 @@
 //! The variables through which an app's processes reach its bucket.
 
 use rung_control_plane::State;
-use rung_control_plane::certificates::{has_certificate, is_public};
+use rung_control_plane::decisions::certificates::{has_certificate, is_public};
 use rung_host::bindings::Process;
 use rung_host::settings::Settings;
 use rung_host::{HTTP_PORT, HTTPS_PORT};

@@ -159,7 +159,7 @@ impl NodeRole for LbRole {
         }
         if self.role == Role::Lb {
             findings.extend(listing::findings(state));
-            findings.extend(rung_control_plane::services::findings(state));
+            findings.extend(rung_control_plane::queries::services::findings(state));
         }
         findings
     }

@@ -10,7 +10,7 @@ use rung_api::{
 };
 use rung_certificate::{CertificateError, KeyedChain};
 use rung_control_plane::State;
-use rung_control_plane::certificates::{ManagedNames, shown};
+use rung_control_plane::decisions::certificates::{ManagedNames, shown};
 use rung_host::Host;
 use rung_host::clock::now_ms;
 use rung_host::role::{json, unknown_request};

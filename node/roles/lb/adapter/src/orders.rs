@@ -12,7 +12,7 @@ use rung_acme::{AcmeError, Authority, Client, Request};
 use rung_api::{CertificateAuthority, IssuedCertificate};
 use rung_certificate::CertificateError;
 use rung_control_plane::State;
-use rung_control_plane::certificates::{Order, covers, due, merged_companions, trouble};
+use rung_control_plane::decisions::certificates::{Order, covers, due, merged_companions, trouble};
 use rung_control_plane::state::MAX_CERTIFICATES;
 use rung_host::Host;
 use rung_host::clock::now_ms;

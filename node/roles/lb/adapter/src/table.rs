@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 
 use rung_api::soft::{InstanceState, InstanceStatus, Shared};
 use rung_bundle::Balance;
+use rung_control_plane::State;
+use rung_control_plane::decisions::rollout;
 use rung_control_plane::state::AppRecord;
-use rung_control_plane::{State, rollout};
 use rung_lb::{
     AppRoute, HashKey, Networks, Place, Policy, RateLimit, Rollout, RoutingTable, Target,
     TargetState,

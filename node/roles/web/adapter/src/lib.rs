@@ -132,7 +132,7 @@ impl NodeRole for WebRole {
         let response = match (verb, &path[..]) {
             (Verb::Get, ["cron"]) => json(&cron::jobs(&state)),
             (Verb::Get, ["stores"]) => {
-                json(&rung_control_plane::lifecycle::stores(&state, &self.host.view()))
+                json(&rung_control_plane::queries::lifecycle::stores(&state, &self.host.view()))
             }
             (Verb::Get, ["unsaved", app]) => {
                 let app = (*app).to_owned();

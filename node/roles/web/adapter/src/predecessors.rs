@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use rung_control_plane::rollout;
+use rung_control_plane::decisions::rollout;
 use rung_host::protocol::service;
 use rung_proto::{Failure, InstanceId, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};

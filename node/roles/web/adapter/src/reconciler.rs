@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_control_plane::State;
-use rung_control_plane::command::Environment;
-use rung_control_plane::instances::is_exclusive;
+use rung_control_plane::decisions::instances::is_exclusive;
+use rung_control_plane::state::command::Environment;
 use rung_proto::Digest;
 use rung_proto::run::RunKind;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};

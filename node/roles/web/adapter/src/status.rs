@@ -105,7 +105,7 @@ pub fn limit_findings(state: &State, view: &View) -> Vec<Finding> {
 
 /// Apps that do not serve, or would not after one loss.
 pub fn warnings(state: &State, view: &View) -> Vec<String> {
-    let mut warnings = rung_control_plane::scheduler::processes::shortages(state, view);
+    let mut warnings = rung_control_plane::decisions::scheduler::processes::shortages(state, view);
     for app in state.apps.values().filter(|app| !app.removing) {
         let healthy: Vec<NodeId> = state
             .processes_of(&app.name, None)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::soft::UnsavedFiles;
 use rung_api::{Finding, Severity};
-use rung_control_plane::restore::utc;
+use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_host::doctor::finding;

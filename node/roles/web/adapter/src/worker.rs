@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use rung_admin::{Answer, RoleRequest, Verb};
 use rung_api::Finding;
+use rung_control_plane::decisions::formats;
 use rung_control_plane::queries::backlogs;
-use rung_control_plane::{State, View, formats};
+use rung_control_plane::{State, View};
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_host::role::{json, unknown_request};
 use rung_host::{Host, NodeRole};
@@ -45,7 +46,10 @@ impl WorkerRole {
         let state = self.host.control.state();
         if state.format < Role::Worker.format() {
             let waited_for = formats::waited_for(&state, &self.host.view());
-            return Err(formats::not_yet("process autoscaling", &waited_for));
+            return Err(rung_control_plane::state::formats::not_yet(
+                "process autoscaling",
+                &waited_for,
+            ));
         }
         match self.host.ask_leader(&LeaderRequest::Scaling).await? {
             LeaderAnswer::Scaling(groups) => json(&groups),

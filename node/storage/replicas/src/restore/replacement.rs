@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rung_control_plane::databases::staging::{self, Layout, Replication, Staging, StagingCommand};
-use rung_control_plane::lifecycle::lost_members;
+use rung_control_plane::queries::databases::staging::{self, Replication};
+use rung_control_plane::queries::lifecycle::lost_members;
 use rung_control_plane::state::DatabaseRecord;
+use rung_control_plane::state::staging::{Layout, Staging, StagingCommand};
 use rung_host::Host;
 use rung_host::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::{Code, Failure, GroupId};
@@ -113,7 +114,8 @@ impl Replacement {
 
     fn staged(&self) -> Result<DatabaseRecord, Failure> {
         let state = self.storage.host.control.state();
-        let staged = state.databases.get(&staging::staged_name(&self.live.name));
+        let staged =
+            state.databases.get(&rung_control_plane::state::staging::staged_name(&self.live.name));
         let own = staged.filter(|store| store.staging.as_ref() == Some(&self.staging));
         own.cloned().ok_or_else(|| self.not_restored("the attempt was aborted or superseded"))
     }

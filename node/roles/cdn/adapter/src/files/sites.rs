@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use rung_bundle::layer::Part;
+use rung_control_plane::State;
+use rung_control_plane::decisions::rollout;
 use rung_control_plane::state::{AppRecord, ReleaseRecord};
-use rung_control_plane::{State, rollout};
 use rung_proto::Digest;
 use rung_static::Mount;
 

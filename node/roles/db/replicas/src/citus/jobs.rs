@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rung_control_plane::databases::postgres::citus::{CitusJob, UNDO_FORMAT};
 use rung_control_plane::state::DatabaseRecord;
+use rung_control_plane::state::citus::{CitusJob, UNDO_FORMAT};
 use rung_postgres::citus::{Login, Placements, Session};
 use rung_proto::{Code, Failure};
 use tokio::time::{sleep, timeout};

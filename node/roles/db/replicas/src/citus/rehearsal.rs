@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rung_api::{ShardChange, ShardRehearsal};
-use rung_control_plane::databases::postgres::{self, citus};
+use rung_control_plane::queries::databases::postgres::{self, citus};
 use rung_control_plane::state::DatabaseRecord;
 use rung_postgres::citus::{Login, Rehearsal, Schema};
 use rung_proto::{Code, Failure};

@@ -4,7 +4,8 @@ use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rung_control_plane::databases::postgres::upgrade::{MoveStep, group, move_target};
+use rung_control_plane::queries::databases::postgres::upgrade::group;
+use rung_control_plane::state::database_upgrades::{MoveStep, move_target};
 use rung_postgres::upgrade::{UpgradeError, check_space};
 use rung_postgres::{Loader, Problem};
 use rung_proto::{Code, Failure, OperationId};

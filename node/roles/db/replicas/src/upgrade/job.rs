@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_control_plane::databases::postgres::upgrade::{self, JobId, UpgradeJob};
+use rung_control_plane::queries::databases::postgres::upgrade::{self, JobId};
+use rung_control_plane::state::database_upgrades::UpgradeJob;
 use rung_postgres::upgrade::{
     FenceToken, Source, Transfer, UpgradeError, check, fence, unfence, verify_unchanged,
 };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_control_plane::State;
-use rung_control_plane::certificates::Precedence;
+use rung_control_plane::decisions::certificates::Precedence;
 use rung_lb::{Certificate, covers};
 
 use super::files::Pair;

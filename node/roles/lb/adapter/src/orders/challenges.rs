@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rung_acme::{Cause, Hooks, Proof};
-use rung_control_plane::certificates::ManagedNames;
+use rung_control_plane::decisions::certificates::ManagedNames;
 use rung_host::Host;
 use rung_proto::Role;
 use tokio::time::sleep;

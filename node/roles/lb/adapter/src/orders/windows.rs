@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rung_acme::{AcmeError, Client};
 use rung_control_plane::State;
-use rung_control_plane::certificates::Windows;
-use rung_control_plane::certificates::schedule::Period;
+use rung_control_plane::decisions::certificates::Windows;
+use rung_control_plane::decisions::certificates::schedule::Period;
 use rung_host::clock::now_ms;
 
 /// The interval after an error, and for a CA without renewal information.

@@ -1,8 +1,8 @@
 //! What `ctl doctor` reports about volumes.
 
 use rung_api::{Finding, Severity};
+use rung_control_plane::queries::volumes::{outage, status};
 use rung_control_plane::state::{StoreKind, VolumeRecord};
-use rung_control_plane::volumes::{outage, status};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_proto::GroupId;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use rung_backup::{Reporter, Target};
-use rung_control_plane::restore::is_damage;
+use rung_control_plane::queries::restore::is_damage;
 use rung_control_plane::state::VolumeRecord;
 use rung_host::clock::now_ms;
 use rung_proto::{Code, Digest, Failure};
