@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::runtime::Handle;
 
-pub(crate) use dial::{Routes, open};
+pub(crate) use dial::{Routes, keep_spare, open};
 pub(crate) use steering::{bind_sockets, requested_window};
 pub(crate) use threads::Threads;
 pub use threads::run_data_thread;

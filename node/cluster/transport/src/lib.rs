@@ -47,7 +47,7 @@ pub use join::{MAX_JOIN_ANSWER, MAX_JOIN_REQUEST, identify_seed, join_request, p
 pub use lane::Lane;
 pub use mesh::{
     Authorise, CallHandler, Datagram, Handlers, IncomingCall, JoinHandler, MAX_DATAGRAM, Mesh,
-    MeshConfig, MeshCounters, MeshLimits, PeerLink, StreamHandler,
+    MeshConfig, MeshCounters, MeshLimits, PeerLink, SpareConnection, StreamHandler,
 };
 pub use server_certificate::{ServerCertificate, ServerNames};
 pub use shape::LinkShape;

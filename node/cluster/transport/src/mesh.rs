@@ -18,6 +18,7 @@ pub use config::{
     Authorise, CallHandler, Datagram, Handlers, IncomingCall, JoinHandler, MAX_DATAGRAM,
     MeshConfig, MeshLimits, StreamHandler,
 };
+pub use streams::SpareConnection;
 
 use crate::data::{self, DataPlane};
 use crate::error::{CallError, MeshError};

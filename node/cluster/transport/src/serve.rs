@@ -357,7 +357,7 @@ async fn admit_stream(
 ) -> Result<(StreamKind, Bytes), u32> {
     if let LinkClass::Data(class) = class {
         let tenant = Tenant(stream.read_u32().await.map_err(|_| BAD_STREAM)?);
-        let lease = mesh.data.budgets.admit(Traffic { class, tenant }).map_err(|_| OVER_LIMIT)?;
+        let lease = mesh.data.budgets.admit(Traffic::new(class, tenant)).map_err(|_| OVER_LIMIT)?;
         stream.recv.lease = Some(Box::new(lease));
     }
     read_stream_start(stream).await.map_err(|_| BAD_STREAM)

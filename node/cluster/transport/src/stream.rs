@@ -83,6 +83,11 @@ impl MeshStream {
         let _ = self.recv.stop(code.into());
     }
 
+    /// Whether its window was reduced for lack of memory that is free now. A pool should replace it.
+    pub fn is_undersized(&self) -> bool {
+        self.recv.lease.as_ref().is_some_and(|lease| lease.is_undersized())
+    }
+
     /// Reading and writing apart.
     pub fn into_parts(self) -> (quinn::SendStream, StreamReader) {
         (self.send, self.recv)

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rung_proto::InstanceId;
 use rung_proto::outcome::{self, route_key};
+use rung_transport::Traffic;
 
 use crate::attempt::{Attempt, OUT_OF_STREAMS};
 use crate::balance::{Choice, choose, eject};
@@ -360,7 +361,11 @@ impl Forwarding<'_> {
         let config = &self.worker.shared.config;
         let index = self.worker.index;
         let upgrades = self.request.upgrade.is_some();
-        if !tries.fresh_only && !upgrades {
+        // A pooled stream to another data center has a large window, which events would hold idle.
+        let awaits_events = !at.instance.is_near
+            && self.request.named(b"accept").is_some_and(|it| it == b"text/event-stream");
+        let is_tunnel = upgrades || awaits_events;
+        if !tries.fresh_only && !is_tunnel {
             let careful = !app.may_repeat(self.request.method);
             let kept = Connection::take_idle(&at.instance, index, self.started, careful);
             if kept.is_some() {
@@ -371,8 +376,9 @@ impl Forwarding<'_> {
         // HTTP/2 sends frames at any time, which the relay must not take for new requests.
         let flags = if upgrades || h2c { LONG_LIVED } else { 0 };
         let mesh = self.worker.shared.mesh.as_ref();
+        let traffic = if is_tunnel { Traffic::tunnel(&app.name) } else { Traffic::http(&app.name) };
         let opened =
-            Box::pin(Connection::open(&app.name, &at.instance, mesh, flags, h2c, config)).await;
+            Box::pin(Connection::open(traffic, &at.instance, mesh, flags, h2c, config)).await;
         // The instance may have begun to drain meanwhile, and the balancer may
         // have said that it sends nothing more there.
         if at.instance.retired.load(Relaxed) {

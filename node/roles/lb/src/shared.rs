@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use arc_swap::ArcSwap;
 use rung_budget::{Budget, Tenant};
 use rung_proto::{InstanceId, NodeId};
-use rung_transport::Mesh;
+use rung_transport::{Mesh, SpareConnection};
 use tokio::sync::watch;
 
 use crate::access_log::{LogLines, LogSender};
@@ -66,6 +66,7 @@ struct Lasting {
     releases: KnownReleases,
     avoided: HashMap<NodeId, Arc<AtomicBool>>,
     limiters: Limiters,
+    spares: HashMap<NodeId, SpareConnection>,
 }
 
 /// What is remembered of the clients of apps that limit them.
@@ -94,6 +95,16 @@ pub(crate) struct Worker {
 }
 
 impl Lasting {
+    /// Connects to the nodes of the apps that have no ready instance in this data center.
+    fn dial_ahead(&mut self, mesh: &Mesh, apps: &[Arc<App>]) {
+        let mut previous = std::mem::take(&mut self.spares);
+        for instance in apps.iter().filter(|app| app.near == 0).flat_map(|app| &app.ready) {
+            let node = instance.node;
+            let spare = || previous.remove(&node).unwrap_or_else(|| mesh.dial_ahead(node));
+            self.spares.entry(node).or_insert_with(spare);
+        }
+    }
+
     /// Sets those aside that came back at another address, after a restart. They
     /// get no new requests any more.
     fn drop_moved(&mut self, table: &RoutingTable) -> Vec<Arc<Instance>> {
@@ -256,6 +267,9 @@ impl Shared {
                 ring,
                 lasting: of_app,
             }));
+        }
+        if let Some(mesh) = &self.mesh {
+            lasting.dial_ahead(mesh, &apps);
         }
         let snapshot = Snapshot::new(table.version, &table.apps, apps);
         self.snapshot.store(Arc::new(snapshot.with_gone_hosts(&table.gone_hosts)));

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use rung_net::Stream;
+use rung_transport::Traffic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -44,7 +45,8 @@ pub(crate) async fn run(shared: &Shared, stream: TcpStream) {
         };
         let (instance, mesh) = (&chosen.instance, shared.mesh.as_ref());
         tried.push(instance.id);
-        let opened = Connection::open(&app.name, instance, mesh, LONG_LIVED, false, config).await;
+        let traffic = Traffic::tunnel(&app.name);
+        let opened = Connection::open(traffic, instance, mesh, LONG_LIVED, false, config).await;
         let mut upstream = match opened {
             Ok(_) if instance.retired.load(Relaxed) => continue,
             Ok(upstream) => upstream,

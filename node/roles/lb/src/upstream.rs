@@ -79,7 +79,7 @@ pub(crate) enum ConnectError {
 impl Connection {
     /// Connects to `instance`.
     pub async fn open(
-        app: &str,
+        traffic: Traffic,
         instance: &Instance,
         mesh: Option<&Mesh>,
         flags: u8,
@@ -97,7 +97,6 @@ impl Connection {
             Place::Remote => {
                 let mesh = mesh.ok_or(ConnectError::NoMesh)?;
                 let header = stream_header(instance.id, flags);
-                let traffic = Traffic::http(app);
                 Stream::Mesh(mesh.open(traffic, instance.node, PROXY_STREAM, header, limit).await?)
             }
         };
@@ -174,11 +173,12 @@ impl Connection {
         }
     }
 
-    /// Whether an idle connection is past its time, or was ended by the other
-    /// side.
+    /// Whether an idle connection has expired, was closed by the instance, or is slower than a
+    /// new one.
     pub fn is_over(idle: &mut Idle, now: Instant) -> bool {
         now.saturating_duration_since(idle.since) >= idle.connection.idle_limit
             || !idle.connection.is_quiet()
+            || matches!(&idle.connection.stream, Link::Http1(Stream::Mesh(it)) if it.is_undersized())
     }
 
     /// Writes what is waiting.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use rung_proto::NodeId;
 use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,6 +25,8 @@ use crate::sync::lock;
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(600);
 /// The wait for a handshake after one has failed, in addition to its round trips.
 const RETRY_WAIT: Duration = Duration::from_millis(50);
+/// The longest pause between attempts to dial a spare connection.
+const MAX_SPARE_BACKOFF: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Key {
@@ -51,6 +54,15 @@ struct Connection {
     streams: Arc<()>,
     /// It has had no stream since the last check.
     is_unused: bool,
+}
+
+impl Connection {
+    /// `None` if the connection is full or closed.
+    fn open(&mut self) -> Option<(Halves, Arc<()>)> {
+        let halves = self.link.connection.open_bi().now_or_never()?.ok()?;
+        self.is_unused = false;
+        Some((halves, Arc::clone(&self.streams)))
+    }
 }
 
 /// A handshake in progress, which all waiting streams share.
@@ -104,21 +116,60 @@ pub(crate) async fn open(
 
 type Halves = (quinn::SendStream, quinn::RecvStream);
 
-/// Opens a stream on the first connection that is not full, or returns the handshake to wait for.
+/// Opens a stream on a connection of the thread, or on the spare one while the thread dials.
+/// Otherwise returns the handshake to wait for.
 fn try_open(
     mesh: &Arc<Inner>,
     peer: &Arc<Peer>,
     key: Key,
     runtime: &Handle,
 ) -> Result<(Halves, Arc<()>), Dial> {
+    find_or_dial(mesh, peer, key, runtime, Connection::open).or_else(|dial| {
+        let spare = Key { thread: spare_runtime(mesh).id(), ..key };
+        let mut routes = lock(&peer.routes);
+        let route = routes.routes.get_mut(&spare).filter(|_| key.class == Class::Http);
+        route.and_then(|it| it.connections.iter_mut().find_map(Connection::open)).ok_or(dial)
+    })
+}
+
+/// A mesh thread drives the spare connections, because it outlives the roles that borrow them.
+fn spare_runtime(mesh: &Inner) -> &Handle {
+    &mesh.data.runtimes[0]
+}
+
+/// Holds one HTTP connection to a node of another data center open, until the future is dropped.
+pub(crate) async fn keep_spare(mesh: Arc<Inner>, node: NodeId) {
+    let runtime = spare_runtime(&mesh);
+    let key = Key { thread: runtime.id(), class: Class::Http, window: Window::Large };
+    let is_ready =
+        |peer: &Arc<Peer>| peer.main_link().is_some_and(|it| it.protocol >= DATA_PROTOCOL);
+    let hold = |it: &mut Connection| Some((Arc::clone(&it.link), Arc::clone(&it.streams)));
+    let mut backoff = mesh.limits.backoff_max;
+    loop {
+        if let Some(peer) = mesh.peer(node).filter(is_ready)
+            && let Ok((link, _in_use)) = find_or_dial(&mesh, &peer, key, runtime, hold)
+        {
+            link.connection.closed().await;
+            backoff = mesh.limits.backoff_max;
+        }
+        tokio::time::sleep(backoff).await;
+        backoff = (2 * backoff).min(MAX_SPARE_BACKOFF);
+    }
+}
+
+/// Returns the first result of `find` among a route's connections, or the handshake of a new one.
+fn find_or_dial<T>(
+    mesh: &Arc<Inner>,
+    peer: &Arc<Peer>,
+    key: Key,
+    runtime: &Handle,
+    find: impl FnMut(&mut Connection) -> Option<T>,
+) -> Result<T, Dial> {
     let mut routes = lock(&peer.routes);
     let is_retry = routes.last_dial_failed;
     let route = routes.routes.entry(key).or_default();
-    for connection in &mut route.connections {
-        if let Some(Ok(halves)) = connection.link.connection.open_bi().now_or_never() {
-            connection.is_unused = false;
-            return Ok((halves, Arc::clone(&connection.streams)));
-        }
+    if let Some(found) = route.connections.iter_mut().find_map(find) {
+        return Ok(found);
     }
     if let Some(dial) = &route.dial {
         return Err(dial.clone());

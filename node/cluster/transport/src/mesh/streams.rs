@@ -15,6 +15,16 @@ use crate::link::Link;
 use crate::peer::{BulkLink, Peer};
 use crate::stream::{MeshStream, StreamKind};
 
+/// The handle of [`Mesh::dial_ahead`].
+#[derive(Debug)]
+pub struct SpareConnection(tokio::task::JoinHandle<()>);
+
+impl Drop for SpareConnection {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
 impl Mesh {
     /// Opens a data stream, without a round trip once there is a connection. The header has at
     /// most [`MAX_STREAM_HEADER`] bytes. A peer at its limit aborts the stream with
@@ -34,6 +44,13 @@ impl Mesh {
         let peer = self.inner.peer(to).ok_or(CallError::UnknownPeer)?;
         within(deadline, Box::pin(data::open(&self.inner, &peer, traffic, start, deadline / 2)))
             .await
+    }
+
+    /// Keeps a spare connection to a node of another data center, until the handle is dropped.
+    /// HTTP streams use it instead of waiting two round trips for their own thread's handshake.
+    pub fn dial_ahead(&self, to: NodeId) -> SpareConnection {
+        let task = data::keep_spare(Arc::clone(&self.inner), to);
+        SpareConnection(self.inner.runtime.spawn(task))
     }
 
     /// Opens a control stream. All of them share one connection on the core runtime, so use

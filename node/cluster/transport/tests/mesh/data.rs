@@ -102,6 +102,49 @@ async fn windows_shrink_when_the_buffer_budget_is_used_up() {
 }
 
 #[tokio::test]
+async fn idle_tunnels_leave_large_windows_for_requests() {
+    let limits = MeshLimits { stream_window: 512 << 10, buffer_bytes: 6 * (2 << 20), ..limits() };
+    let (a, mut b) = nodes(limits.clone(), limits);
+    let (content, mut held) = (vec![0; 1 << 20], Vec::new());
+    let tunnels = [512, 256, 256, 64, 64, 64].map(|kib| (Traffic::tunnel("chat"), kib));
+    let requests = [512, 512, 256].map(|kib| (Traffic::http("chat"), kib));
+    for (traffic, kib) in tunnels.into_iter().chain(requests) {
+        let (ours, mut theirs) = connect(&a, &mut b, traffic).await;
+        assert_eq!(theirs.write(&content).await.unwrap(), kib << 10);
+        held.push((ours, theirs));
+    }
+    let (reduced, _theirs) = held.pop().unwrap();
+    assert!(!reduced.is_undersized());
+    held.pop();
+    assert!(reduced.is_undersized());
+    assert!(!held.pop().unwrap().0.is_undersized());
+}
+
+#[tokio::test]
+async fn with_a_spare_connection_the_first_stream_of_a_thread_awaits_no_handshake() {
+    let (a, b) = nodes(limits(), limits());
+    let opens_at_once = || {
+        let (mesh, to) = (a.mesh.clone(), b.id);
+        let open = async move {
+            let opening = mesh.open(Traffic::http("shop"), to, KIND, Bytes::new(), LONG);
+            opening.now_or_never().is_some_and(|stream| stream.is_ok())
+        };
+        let thread = std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(run_data_thread(0, open))
+        });
+        thread.join().unwrap()
+    };
+    a.echo(&b).await.unwrap();
+    assert!(!opens_at_once());
+    let _spare = a.mesh.dial_ahead(b.id);
+    eventually("there is a spare connection", opens_at_once).await;
+    a.mesh.disconnect(b.id);
+    a.echo(&b).await.unwrap();
+    eventually("the spare connection is dialed again", opens_at_once).await;
+}
+
+#[tokio::test]
 async fn the_threads_of_a_pool_reach_different_threads_and_end_their_streams() {
     let (a, mut b) = nodes(limits(), MeshLimits { threads: 4, ..limits() });
     for index in 0..4 {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
+use rung_transport::Traffic;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
@@ -119,7 +120,8 @@ async fn measure(shared: &Shared, app: &str, instance: &Instance) {
     };
     slots.update(|limiter| limiter.start(slots.used.load(Relaxed), started - shared.origin));
     let mut probe = pin!(async {
-        let opened = Connection::open(app, instance, mesh, 0, false, &shared.config).await;
+        let opened =
+            Connection::open(Traffic::http(app), instance, mesh, 0, false, &shared.config).await;
         half_close(&mut *opened.ok()?).await
     });
     while started.elapsed() < TIMEOUT {
