@@ -75,7 +75,7 @@ fn compile(path: &Path) -> Result<(GeoDatabase, File, u64), Failure> {
     let file = read_file(path).map_err(|error| {
         Failure::new(Code::Usage, format!("{} cannot be read", path.display())).because(error)
     })?;
-    let compiled = rung_dns::compile_mmdb(&file).map_err(|error| {
+    let compiled = rung_geo::compile_mmdb(&file).map_err(|error| {
         Failure::new(Code::Usage, format!("{} cannot locate clients", path.display()))
             .because(error)
             .next("use the .mmdb file of a GeoLite2, GeoIP2 or DB-IP country or city database")
@@ -161,7 +161,7 @@ fn warnings(geo: &GeoRouting) -> Vec<String> {
 /// Reads the file of `ctl dc near`.
 pub fn read_networks(path: &Path) -> Result<Vec<Prefix>, Failure> {
     let failure = |what| Failure::new(Code::Usage, format!("{} {what}", path.display()));
-    let networks = rung_dns::read_networks(&read_text(path)?).map_err(|error| {
+    let networks = rung_geo::read_networks(&read_text(path)?).map_err(|error| {
         failure("is not a valid list of networks")
             .because(error)
             .next("correct that line, or comment it out with #")
@@ -215,7 +215,7 @@ mod tests {
         let mut tables = 0;
         let mut load = |item: Item<'_>| {
             if let Item::File { path: GeoDatabase::LAYER_FILE, content, .. } = item {
-                rung_dns::GeoMap::load(content, &Default::default()).unwrap();
+                rung_geo::GeoMap::load(content, &Default::default()).unwrap();
                 tables += 1;
             }
             Ok(())

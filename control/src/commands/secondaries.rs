@@ -51,7 +51,7 @@ async fn add(screen: &Screen, client: &Client, arguments: AddSecondary) -> Resul
     let AddSecondary { name, algorithm, secret_file, replace, options, .. } = arguments;
     let secret = match &secret_file {
         Some(file) => read_secret(file)?,
-        None => rung_dns::generate_secret(algorithm),
+        None => algorithm.generate_secret(),
     };
     let zones: Vec<DnsZone> = client.get("/api/v1/roles/dns").await?;
     for domain in arguments.domains.iter().filter(|it| zones.iter().all(|z| z.domain != **it)) {

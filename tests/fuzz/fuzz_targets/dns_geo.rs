@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use libfuzzer_sys::fuzz_target;
 use rung_api::{Coordinates, DcLocation};
-use rung_dns::{GeoMap, compile_mmdb, read_networks};
+use rung_geo::{GeoMap, compile_mmdb, read_networks};
 
 fuzz_target!(|input: &[u8]| {
     let location = DcLocation { coordinates: Coordinates::new(50.0, 8.0), ..DcLocation::default() };

@@ -34,6 +34,16 @@ pub enum TsigAlgorithm {
 impl TsigAlgorithm {
     pub const ALL: [Self; 3] = [Self::HmacSha256, Self::HmacSha384, Self::HmacSha512];
 
+    /// A random secret that is as long as the algorithm's output.
+    pub fn generate_secret(self) -> TsigSecret {
+        let length = match self {
+            Self::HmacSha256 => 32,
+            Self::HmacSha384 => 48,
+            Self::HmacSha512 => 64,
+        };
+        TsigSecret((0..length).map(|_| rand::random()).collect())
+    }
+
     /// Its name in RFC 8945.
     pub fn name(self) -> &'static str {
         match self {

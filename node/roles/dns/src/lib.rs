@@ -20,7 +20,8 @@ mod cookie;
 mod ds_lookup;
 mod edns;
 mod fast;
-mod geo;
+#[cfg(test)]
+mod geo_tests;
 mod host_name;
 mod inherit;
 mod locations;
@@ -29,7 +30,6 @@ mod metrics;
 #[cfg(target_os = "linux")]
 mod mmsg;
 mod name;
-mod networks;
 mod own;
 mod prepared;
 mod question;
@@ -51,13 +51,11 @@ pub use check::ZoneCheck;
 pub use cookie::{Cookie, CookieSecret};
 pub use ds_lookup::{DsLookupError, configured_resolvers, has_ds_record};
 pub use edns::{Edns, Options, Subnet};
-pub use geo::{CompiledMmdb, GeoMap, MmdbError, TableError, compile_mmdb, failover_order};
 pub use inherit::inherit_records;
 pub use locations::Locations;
 pub use lookup::look_up;
 pub use metrics::{AnswersByCode, DnsMetrics};
 pub use name::NameError;
-pub use networks::{NetworkListError, NetworkProblem, read_networks};
 pub use question::{NotOrdinary, Question, parse_question};
 pub use rate_limit::RateLimit;
 pub use records::{
@@ -68,5 +66,5 @@ pub use respond::{Asker, Transport, respond};
 #[cfg(target_os = "linux")]
 pub use server::{DnsConfig, DnsError, DnsServer, Limits};
 pub use snapshot::Snapshot;
-pub use transfer::{Notification, NotifyError, TransferKey, Transfers, generate_secret};
+pub use transfer::{Notification, NotifyError, TransferKey, Transfers};
 pub use zones::{FarTargets, LbTarget, NameServer, Zone, Zones, ZonesError};

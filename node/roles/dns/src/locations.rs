@@ -5,9 +5,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use rung_geo::{GeoMap, scope_between};
 use rung_proto::Prefix;
-
-use crate::geo::GeoMap;
 
 /// Which data centers are near to which clients. The longest prefix that covers
 /// a client decides; of equal prefixes the last one.
@@ -119,15 +118,6 @@ impl Ranges {
         let next = self.0.get(after).map(|&(start, _)| start);
         Place { order, scope: scope_between(address, start, next) }
     }
-}
-
-/// The length of the shortest prefix around `address` that lies in the range from `start` to just
-/// before `next`.
-pub(crate) fn scope_between(address: u128, start: u128, next: Option<u128>) -> u8 {
-    // The block must hold neither neighbour, so it is one bit longer than
-    // what the address has in common with the nearer of them.
-    let neighbours = [start.checked_sub(1), next].into_iter().flatten();
-    neighbours.map(|other| (address ^ other).leading_zeros() + 1).max().unwrap_or(0) as u8
 }
 
 /// Closes the prefixes that end before `start`: what covers them goes on behind.

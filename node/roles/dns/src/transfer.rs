@@ -14,7 +14,7 @@ use hickory_proto::serialize::binary::BinEncodable;
 pub use self::notify::{Notification, NotifyError};
 use self::tsig::Key;
 pub(crate) use self::tsig::SignedQuery;
-pub use self::tsig::{TransferKey, generate_secret};
+pub use self::tsig::TransferKey;
 use crate::cookie::CookieSecret;
 use crate::question::{HEADER, TC};
 use crate::respond::{self, Asker, Outcome, Subject, Transport, rcode};

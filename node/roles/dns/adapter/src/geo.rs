@@ -6,7 +6,7 @@ use std::time::Duration;
 use rung_api::{Finding, GeoDatabase, GeoRouting, Severity};
 use rung_bundle::archive::{Item, visit};
 use rung_bundle::{ArchiveError, Store, StoreError};
-use rung_dns::{GeoMap, TableError};
+use rung_geo::{GeoMap, TableError};
 use rung_host::doctor::finding;
 use rung_proto::Digest;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};

@@ -29,7 +29,7 @@ use rung_runtime::ChildSpec;
 use tokio::sync::watch;
 
 /// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Dns, &["rung_dns", "rung_dns_role"]);
+pub const LOGS: LogTargets = (Role::Dns, &["rung_dns", "rung_dns_role", "rung_geo"]);
 
 const DNS_PORT: PortSpec = PortSpec::public(5300);
 

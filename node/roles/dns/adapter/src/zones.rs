@@ -147,7 +147,7 @@ pub fn zones_with(me: NodeId, state: &State, is_listed: impl Fn(NodeId) -> bool)
 /// Which data center is the nearest to whom; the others come after it.
 fn near(state: &State) -> Vec<(Prefix, Vec<String>)> {
     let of = |(dc, networks): (&String, &Vec<Prefix>)| {
-        let order = rung_dns::failover_order(dc, &state.geo.locations);
+        let order = rung_geo::failover_order(dc, &state.geo.locations);
         networks.iter().map(|network| (*network, order.clone())).collect::<Vec<_>>()
     };
     state.near.iter().flat_map(of).collect()

@@ -35,12 +35,6 @@ impl TransferKey {
     }
 }
 
-/// A random secret that is as long as the algorithm's output.
-pub fn generate_secret(algorithm: TsigAlgorithm) -> TsigSecret {
-    let length = hmac_algorithm(algorithm).digest_algorithm().output_len();
-    TsigSecret((0..length).map(|_| rand::random()).collect())
-}
-
 fn hmac_algorithm(algorithm: TsigAlgorithm) -> hmac::Algorithm {
     match algorithm {
         TsigAlgorithm::HmacSha256 => hmac::HMAC_SHA256,

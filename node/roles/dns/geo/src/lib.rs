@@ -4,6 +4,7 @@
 //! name server combines that table with the locations of the data centers into a [`GeoMap`].
 
 mod mmdb;
+mod networks;
 mod ranking;
 mod table;
 
@@ -14,10 +15,9 @@ use std::net::IpAddr;
 use rung_api::DcLocation;
 
 pub use self::mmdb::{CompiledMmdb, MmdbError, compile_mmdb};
+pub use self::networks::{NetworkListError, NetworkProblem, read_networks};
 pub use self::ranking::failover_order;
 pub use self::table::TableError;
-use crate::choice::Family;
-use crate::locations::scope_between;
 
 /// The preferred data centers of every address that a geolocation database locates.
 #[derive(PartialEq, Eq)]
@@ -59,8 +59,8 @@ impl GeoMap {
                 orders.len() as u32
             }));
         }
-        let v4 = reader.ranges(Family::V4, &order_of_place)?;
-        let v6 = reader.ranges(Family::V6, &order_of_place)?;
+        let v4 = reader.ranges(table::Family::V4, &order_of_place)?;
+        let v6 = reader.ranges(table::Family::V6, &order_of_place)?;
         reader.finish()?;
         Ok(Self { v4, v6, orders })
     }
@@ -70,12 +70,12 @@ impl GeoMap {
         self.v4.starts.len() + self.v6.starts.len()
     }
 
-    pub(crate) fn orders(&self) -> &[Vec<String>] {
+    pub fn orders(&self) -> &[Vec<String>] {
         &self.orders
     }
 
     /// The index of an address's order, if it has one, and the ECS scope of that result.
-    pub(crate) fn find(&self, address: IpAddr) -> (Option<usize>, u8) {
+    pub fn find(&self, address: IpAddr) -> (Option<usize>, u8) {
         let ranges = if address.is_ipv4() { &self.v4 } else { &self.v6 };
         let key = key(address);
         let after = ranges.starts.partition_point(|start| *start <= key);
@@ -120,5 +120,11 @@ impl Ranges {
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// The length of the shortest prefix around `address` that lies in the range from `start` to just
+/// before `next`.
+pub fn scope_between(address: u128, start: u128, next: Option<u128>) -> u8 {
+    // The block must hold neither neighbour, so it is one bit longer than
+    // what the address has in common with the nearer of them.
+    let neighbours = [start.checked_sub(1), next].into_iter().flatten();
+    neighbours.map(|other| (address ^ other).leading_zeros() + 1).max().unwrap_or(0) as u8
+}

@@ -1,12 +1,14 @@
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use rung_api::DcLocation;
+use rung_geo::*;
 use rung_proto::Prefix;
 use rung_test_support::mmdb::{self, Value};
 
-use super::*;
 use crate::locations::{LocationTable, Locations};
 
 fn city_file() -> Vec<u8> {
@@ -97,7 +99,7 @@ fn a_country_database_locates_only_assigned_areas() {
     let map = map(&file, &[("east", "", "", "NA"), ("eu", EUROPE, "DE", "")]);
     assert_eq!(order(&map, "10.0.0.1"), "", "Namibia is not North America");
     assert_eq!(order(&map, "10.2.0.1"), "east");
-    assert_eq!(map.v4.starts.len(), 3, "neighbors are merged");
+    assert_eq!(map.ranges(), 3 + 1, "neighbors are merged, and IPv6 is one range");
 }
 
 #[test]

@@ -13,7 +13,6 @@ use std::io::{self, BufReader, Read};
 use rung_api::Coordinates;
 
 use super::Ranges;
-use crate::choice::Family;
 
 const HEADER: &[u8; 8] = b"RUNGGEO\x01";
 pub(super) const MAX_PLACES: usize = 1 << 20;
@@ -52,6 +51,12 @@ impl Place {
         let [latitude, longitude] = self.position?.map(|it| f64::from(it) / STEPS_PER_DEGREE);
         Coordinates::new(latitude, longitude)
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Family {
+    V4,
+    V6,
 }
 
 /// The low bits of a key that are always zero.
