@@ -188,7 +188,7 @@ pub struct Arguments {
 /// Refuses a URL in every argument that is a path.
 pub fn check_paths(matches: &ArgMatches) -> Result<(), Failure> {
     let paths = matches.ids().filter_map(|id| matches.try_get_many::<PathBuf>(id.as_str()).ok());
-    paths.flatten().flatten().try_for_each(|path| rung_repository::refuse_url(path))?;
+    paths.flatten().flatten().try_for_each(|path| rung_backup_setup::refuse_url(path))?;
     matches.subcommand().map_or(Ok(()), |(_, matches)| check_paths(matches))
 }
 

@@ -50,7 +50,7 @@ pub async fn change(
 /// Shows what can be restored from the archive of a database, or in a directory.
 pub async fn list(screen: &Screen, client: &Client, what: &str) -> Result<(), Trouble> {
     let dir = if what.contains('/') {
-        rung_repository::refuse_url(Path::new(what))?;
+        rung_backup_setup::refuse_url(Path::new(what))?;
         absolute(Path::new(what))?
     } else {
         let status: Status = client.get("/api/v1/status").await?;

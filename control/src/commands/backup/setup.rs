@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rung_api::{BackupChange, BackupClaim, BackupSetup, BackupStatus, BackupTarget, Change};
+use rung_backup_setup::{Credentials, RecoveryKey, parse_credentials, parse_target};
 use rung_proto::{Code, Failure};
-use rung_repository::{Credentials, RecoveryKey, parse_credentials, parse_target};
 
 use super::{PATH, millis};
 use crate::args::SetupArguments;

@@ -4,8 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 
 use rung_api::BucketAccess;
+use rung_backup_setup::{Credentials, parse_credentials, s3_failure, split_s3_url};
 use rung_proto::{Code, Failure, Role};
-use rung_repository::{Credentials, parse_credentials, s3_failure, split_s3_url};
 use rung_s3_client::{Client as S3Client, Config, ErrorKind, ListRequest, Listing, S3Error};
 
 use crate::args::CopyArguments;

@@ -14,6 +14,7 @@ use age::secrecy::ExposeSecret;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, EncryptError, Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
+pub use rung_backup_setup::AgeError;
 
 use crate::RecoveryKey;
 
@@ -21,16 +22,8 @@ const SENDER: &str = "rung-sender-v1";
 const CHUNK_BYTES: u64 = 64 << 10;
 const MAX_HEADER_BYTES: usize = 16 << 10;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum AgeError {
-    #[error("its format is invalid")]
-    Format,
-    #[error("the recovery key does not decrypt it")]
-    WrongKey,
-    #[error("it was not written under this name with this recovery key")]
-    Forged,
-    #[error("it is truncated or its contents were changed")]
-    Corrupt,
+fn identity(key: &RecoveryKey) -> age::x25519::Identity {
+    key.expose().parse().expect("any 32 bytes are an identity")
 }
 
 /// A recipient that adds the sender stanza.
@@ -44,7 +37,7 @@ impl Recipient for Signer {
         &self,
         file_key: &FileKey,
     ) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
-        let (mut stanzas, labels) = self.key.identity.to_public().wrap_file_key(file_key)?;
+        let (mut stanzas, labels) = identity(&self.key).to_public().wrap_file_key(file_key)?;
         let body = self.key.sign(&self.name, file_key.expose_secret()).as_ref().to_vec();
         stanzas.push(Stanza { tag: SENDER.to_owned(), args: Vec::new(), body });
         Ok((stanzas, labels))
@@ -60,11 +53,11 @@ struct Verifier<'a> {
 
 impl Identity for Verifier<'_> {
     fn unwrap_stanza(&self, stanza: &Stanza) -> Option<Result<FileKey, DecryptError>> {
-        self.key.identity.unwrap_stanza(stanza)
+        identity(self.key).unwrap_stanza(stanza)
     }
 
     fn unwrap_stanzas(&self, stanzas: &[Stanza]) -> Option<Result<FileKey, DecryptError>> {
-        Some(self.key.identity.unwrap_stanzas(stanzas)?.inspect(|file_key| {
+        Some(identity(self.key).unwrap_stanzas(stanzas)?.inspect(|file_key| {
             let is_valid = |it: &Stanza| {
                 it.tag == SENDER && self.key.verify(self.name, file_key.expose_secret(), &it.body)
             };

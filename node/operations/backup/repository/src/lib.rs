@@ -6,14 +6,10 @@
 
 pub mod age;
 mod backend;
-mod credentials;
 mod directory;
-mod error;
-mod key;
 mod listing;
 mod marker;
 mod sink;
-mod target;
 
 use std::fs::File;
 use std::io::{Cursor, Read};
@@ -24,17 +20,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rung_api::{BackupSecrets, BackupTarget};
+pub use rung_backup_setup::{
+    Credentials, RecoveryKey, RepositoryError, parse_credentials, parse_target, refuse_url,
+    split_s3_url,
+};
+use rung_backup_setup::{is_plain_path, target};
 use rung_proto::ClusterId;
 use tokio::sync::Mutex;
 
 use self::age::Encryptor;
 use self::backend::{Backend, blocking};
-pub use self::credentials::{Credentials, parse_credentials};
-pub use self::error::{RepositoryError, s3_failure};
-pub use self::key::RecoveryKey;
 pub use self::marker::Owner;
 use self::sink::{Decrypting, Discard, FileSink, MemorySink};
-pub use self::target::{parse_target, refuse_url, split_s3_url};
 
 type Result<T, E = RepositoryError> = std::result::Result<T, E>;
 
@@ -292,9 +289,4 @@ impl Repository {
         let name = format!("{}{name}", self.folder);
         if is_plain_path(&name) { Ok(name) } else { Err(RepositoryError::InvalidName { name }) }
     }
-}
-
-/// Whether a path stays below its root, and means the same in a directory and in a bucket.
-fn is_plain_path(path: &str) -> bool {
-    !path.contains(char::is_control) && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
 }

@@ -46,12 +46,12 @@ pub fn parse_target(
 }
 
 /// The configuration without its keys.
-pub(crate) fn client_config(target: &BackupTarget, bucket: &str) -> Config {
+pub fn client_config(target: &BackupTarget, bucket: &str) -> Config {
     let (endpoint, region) = (target.endpoint.clone(), target.region.clone());
     Config { bucket: bucket.to_owned(), endpoint, region, ..Config::default() }
 }
 
-pub(crate) fn invalid(why: &str) -> RepositoryError {
+pub fn invalid(why: &str) -> RepositoryError {
     RepositoryError::InvalidTarget { why: why.to_owned() }
 }
 

@@ -2,19 +2,18 @@
 
 use std::fmt;
 
-use age::secrecy::ExposeSecret;
-use age::x25519::Identity;
-use age_core::primitives::hkdf;
 use bech32::{Bech32, Hrp};
-use ring::hmac;
+use ring::{hkdf, hmac};
+use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 use crate::{RepositoryError, Result};
 
 const IDENTITY: Hrp = Hrp::parse_unchecked("age-secret-key-");
+const RECIPIENT: Hrp = Hrp::parse_unchecked("age");
 
 #[derive(Clone)]
 pub struct RecoveryKey {
-    pub(crate) identity: Identity,
+    secret: [u8; 32],
     authentication: hmac::Key,
 }
 
@@ -23,12 +22,10 @@ impl RecoveryKey {
         Self::from_bytes(rand::random())
     }
 
-    fn from_bytes(bytes: [u8; 32]) -> Self {
-        let text = bech32::encode_upper::<Bech32>(IDENTITY, &bytes).ok();
-        let identity = text.and_then(|it| it.parse().ok()).expect("any 32 bytes are an identity");
-        let authentication = hkdf(b"", b"rung/backup/v1/authentication", &bytes);
-        let authentication = hmac::Key::new(hmac::HMAC_SHA256, &authentication);
-        Self { identity, authentication }
+    fn from_bytes(secret: [u8; 32]) -> Self {
+        let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, b"").extract(&secret);
+        let derived = extracted.expand(&[b"rung/backup/v1/authentication"], hmac::HMAC_SHA256);
+        Self { secret, authentication: derived.expect("HKDF can derive one block").into() }
     }
 
     /// Reads a key file of Rung or `age-keygen`, or the key alone.
@@ -56,12 +53,12 @@ impl RecoveryKey {
 
     /// The secret key: `AGE-SECRET-KEY-1...`.
     pub fn expose(&self) -> String {
-        self.identity.to_string().expose_secret().to_owned()
+        encode(IDENTITY, &self.secret).to_ascii_uppercase()
     }
 
     /// The public key: `age1...`.
     pub fn recipient(&self) -> String {
-        self.identity.to_public().to_string()
+        encode(RECIPIENT, &x25519(self.secret, X25519_BASEPOINT_BYTES))
     }
 
     /// The contents of a key file, which `age -d -i` also reads.
@@ -76,11 +73,11 @@ impl RecoveryKey {
     }
 
     /// Proves that a holder of the secret key wrote `data` for the object `name`.
-    pub(crate) fn sign(&self, name: &str, data: &[u8]) -> hmac::Tag {
+    pub fn sign(&self, name: &str, data: &[u8]) -> hmac::Tag {
         hmac::sign(&self.authentication, &message(name, data))
     }
 
-    pub(crate) fn verify(&self, name: &str, data: &[u8], tag: &[u8]) -> bool {
+    pub fn verify(&self, name: &str, data: &[u8], tag: &[u8]) -> bool {
         hmac::verify(&self.authentication, &message(name, data), tag).is_ok()
     }
 }
@@ -93,4 +90,8 @@ impl fmt::Debug for RecoveryKey {
 
 fn message(name: &str, data: &[u8]) -> Vec<u8> {
     [&(name.len() as u64).to_be_bytes(), name.as_bytes(), data].concat()
+}
+
+fn encode(prefix: Hrp, key: &[u8; 32]) -> String {
+    bech32::encode_lower::<Bech32>(prefix, key).expect("32 bytes fit into Bech32")
 }

@@ -6,7 +6,17 @@ use std::path::{Path, PathBuf};
 use rung_proto::{ClusterId, Code, Failure};
 use rung_s3_client::{ErrorKind, S3Error};
 
-use crate::age::AgeError;
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum AgeError {
+    #[error("its format is invalid")]
+    Format,
+    #[error("the recovery key does not decrypt it")]
+    WrongKey,
+    #[error("it was not written under this name with this recovery key")]
+    Forged,
+    #[error("it is truncated or its contents were changed")]
+    Corrupt,
+}
 
 /// No variant contains a secret or any text of a key file or credentials file.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +80,7 @@ impl RepositoryError {
         }
     }
 
-    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
+    pub fn io(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self::Io { path: path.to_owned(), error }
     }
 }
