@@ -8,12 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HOST, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::Empty;
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use rung_outbound::{Connector, Environment, Trust};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use rung_outbound::{Connector, Environment, HttpConnection, Trust};
 use tokio::runtime::Runtime;
 
 use super::{RegistryError, RegistryOptions};
@@ -45,6 +42,7 @@ pub(super) struct Response {
     pub status: StatusCode,
     pub headers: HeaderMap,
     host: String,
+    connection: HttpConnection<Empty<Bytes>>,
     body: Incoming,
     chunk: Bytes,
     driver: Rc<Driver>,
@@ -77,7 +75,7 @@ impl Client {
     ) -> Result<Response, RegistryError> {
         let name = url.host().unwrap_or_default();
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
-        let response = self.driver.run(&host, async {
+        let (response, connection) = self.driver.run(&host, async {
             let mut request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
                 .header(HOST, &host)
                 .header(ACCEPT, MEDIA_TYPES)
@@ -87,28 +85,14 @@ impl Client {
             if offset > 0 {
                 request.headers_mut().insert(RANGE, format!("bytes={offset}-").parse()?);
             }
-            let name = name.trim_matches(['[', ']']);
-            if url.scheme_str() == Some("http") {
-                let stream = TcpStream::connect((name, url.port_u16().unwrap_or(80))).await?;
-                return send(stream, request).await;
-            }
-            send(self.tls.connect(name, url.port_u16().unwrap_or(443)).await?, request).await
+            let tls = (url.scheme_str() != Some("http")).then_some(&self.tls);
+            let mut connection = HttpConnection::open_url(url, tls).await?;
+            Ok((connection.send(request).await?, connection))
         })?;
         let (http::response::Parts { status, headers, .. }, body) = response.into_parts();
         let driver = Rc::clone(&self.driver);
-        Ok(Response { status, headers, host, body, chunk: Bytes::new(), driver })
+        Ok(Response { status, headers, host, connection, body, chunk: Bytes::new(), driver })
     }
-}
-
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Empty<Bytes>>,
-) -> Result<http::Response<Incoming>, Cause> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // The connection's errors also reach the response and its body.
-    tokio::spawn(connection);
-    Ok(sender.send_request(request).await?)
 }
 
 impl Driver {
@@ -129,9 +113,9 @@ impl Driver {
 impl Read for Response {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
-            let next = async { Ok(self.body.frame().await.transpose()?) };
+            let next = async { Ok(self.connection.read(&mut self.body).await?) };
             match self.driver.run(&self.host, next) {
-                Ok(Some(frame)) => self.chunk = frame.into_data().unwrap_or_default(),
+                Ok(Some(chunk)) => self.chunk = chunk,
                 Ok(None) => return Ok(0),
                 Err(error) => return Err(io::Error::other(ImageError::from(error))),
             }

@@ -8,11 +8,9 @@ use http::header::{HOST, RETRY_AFTER};
 use http::response::Parts;
 use http::uri::Scheme;
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient, Problem};
-use rung_outbound::{Connector, Environment, Trust, TrustError};
+use rung_outbound::{Connector, Environment, HttpConnection, Trust, TrustError};
 use tokio::time::timeout;
 
 use crate::error::{AcmeError, Cause, RATE_LIMIT_DELAY, detail};
@@ -102,24 +100,10 @@ async fn send(
         return Err("the URL does not use HTTPS".into());
     }
     let authority = uri.authority().ok_or("the URL has no host")?;
-    let stream = connector.connect(authority.host(), authority.port_u16().unwrap_or(443)).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let mut connection = HttpConnection::open_url(&uri, Some(&connector)).await?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     *request.uri_mut() = path.parse::<Uri>()?;
     request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
-    let exchange = async {
-        let (parts, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
-        Ok((parts, body))
-    };
-    // The connection can fail after a complete response. Errors that matter reach `exchange`.
-    let connection = async {
-        let _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        response = exchange => response,
-        never = connection => never,
-    }
+    let (parts, body) = connection.send(request).await?.into_parts();
+    Ok((parts, connection.collect(body, MAX_RESPONSE_BYTES).await?))
 }

@@ -1,7 +1,8 @@
 //! Connects to servers outside the cluster, with the trust store and proxy of the system.
 //!
-//! The ACME, S3 and registry clients share it. Callers set the deadline for a connection.
+//! The ACME, S3, registry, webhook and OTLP clients share it. Callers set the deadlines.
 
+mod client;
 mod proxy;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+pub use crate::client::HttpConnection;
 use crate::proxy::Proxy;
 pub use crate::proxy::ProxyError;
 pub use crate::trust::{Trust, TrustError};

@@ -4,21 +4,14 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use rung_outbound::{ConnectError, Connector, Environment, Trust};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use rung_outbound::{ConnectError, Connector, Environment, HttpConnection, Trust};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
@@ -39,9 +32,7 @@ pub(crate) struct Pool {
 impl Pool {
     pub async fn get(&self, endpoint: &Endpoint, limits: &Limits) -> Result<Connection, S3Error> {
         while let Some(mut connection) = self.pop() {
-            let ready = drive(&mut connection.driver, connection.sender.ready());
-            let ready = timeout(limits.connect_timeout, ready).await;
-            if matches!(ready, Ok(Ok(()))) && connection.driver.is_some() {
+            if timeout(limits.connect_timeout, connection.http.is_ready()).await == Ok(true) {
                 return Ok(connection);
             }
         }
@@ -74,15 +65,10 @@ impl Pool {
         let failed = |kind, error: &dyn Error| {
             S3Error::new(kind, format_args!("{}: {error}", endpoint.authority))
         };
-        if !endpoint.tls {
-            let stream = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await;
-            let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-            let stream = stream.map_err(|error| failed(ErrorKind::Connection, &error))?;
-            return Connection::start(stream, idle).await;
-        }
         let load = || async { tokio::task::spawn_blocking(connector).await.map_err(tls_error)? };
-        match self.tls.get_or_try_init(load).await?.connect(&endpoint.host, endpoint.port).await {
-            Ok(stream) => Connection::start(stream, idle).await,
+        let tls = if endpoint.tls { Some(self.tls.get_or_try_init(load).await?) } else { None };
+        match HttpConnection::open(&endpoint.host, endpoint.port, tls).await {
+            Ok(http) => Ok(Connection { http, idle_timeout: idle }),
             Err(error @ (ConnectError::Tls(_) | ConnectError::InvalidHost(_))) => {
                 Err(failed(ErrorKind::Tls, &error))
             }
@@ -96,29 +82,17 @@ fn connector() -> Result<Connector, S3Error> {
 }
 
 pub(crate) struct Connection {
-    sender: SendRequest<RequestBody>,
-    /// `None` once the connection has closed.
-    driver: Option<BoxFuture<'static, ()>>,
+    http: HttpConnection<RequestBody>,
     idle_timeout: Duration,
 }
 
 impl Connection {
-    async fn start(
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        idle_timeout: Duration,
-    ) -> Result<Self, S3Error> {
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // The connection's errors also reach the response and its body.
-        let driver = Box::pin(async move { drop(connection.await) });
-        Ok(Self { sender, driver: Some(driver), idle_timeout })
-    }
-
     pub async fn send(
         &mut self,
         request: http::Request<RequestBody>,
     ) -> Result<http::Response<Incoming>, S3Error> {
         let (progress, idle) = (Arc::clone(&request.body().progress), self.idle_timeout);
-        let mut response = pin!(drive(&mut self.driver, self.sender.send_request(request)));
+        let mut response = pin!(self.http.send(request));
         loop {
             let last = *lock(&progress);
             if let Ok(response) = timeout_at(last + idle, &mut response).await {
@@ -132,21 +106,9 @@ impl Connection {
 
     /// The next bytes of a response, or `None` at its end.
     pub async fn read(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, S3Error> {
-        let frame = timeout(self.idle_timeout, drive(&mut self.driver, body.frame())).await;
-        let frame = frame.map_err(|_| stalled(self.idle_timeout))?.transpose().map_err(broken)?;
-        Ok(frame.and_then(|frame| frame.into_data().ok()))
+        let bytes = timeout(self.idle_timeout, self.http.read(body)).await;
+        bytes.map_err(|_| stalled(self.idle_timeout))?.map_err(broken)
     }
-}
-
-async fn drive<F: Future>(driver: &mut Option<BoxFuture<'static, ()>>, work: F) -> F::Output {
-    let mut work = pin!(work);
-    poll_fn(|context| {
-        if driver.as_mut().is_some_and(|driver| driver.as_mut().poll(context).is_ready()) {
-            *driver = None;
-        }
-        work.as_mut().poll(context)
-    })
-    .await
 }
 
 /// A body that records when the connection last accepted a piece of it.

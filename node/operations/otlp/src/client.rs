@@ -8,11 +8,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
 use http::{HeaderValue, Request, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
-use rung_outbound::{ConnectError, Connector, Environment, Trust, TrustError};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use http_body_util::Full;
+use rung_outbound::{ConnectError, Connector, Environment, HttpConnection, Trust, TrustError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::Destination;
@@ -55,10 +52,6 @@ impl ExportError {
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
 pub(crate) struct Client {
     pub destination: Destination,
     tls: Option<Connector>,
@@ -98,16 +91,6 @@ impl Client {
         }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Stream>, ConnectError> {
-        let uri = &self.destination.endpoint.0;
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        if let Some(tls) = &self.tls {
-            return Ok(Box::new(tls.connect(host, uri.port_u16().unwrap_or(443)).await?));
-        }
-        let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(80))).await;
-        Ok(Box::new(stream.map_err(ConnectError::Network)?))
-    }
-
     fn request(&self, body: Bytes) -> io::Result<Request<Full<Bytes>>> {
         let uri = &self.destination.endpoint.0;
         let mut request = Request::post(uri.path())
@@ -125,29 +108,18 @@ impl Client {
     }
 
     async fn post(&self, body: Bytes) -> Result<(), ExportError> {
-        let (request, stream) = (self.request(body)?, TokioIo::new(self.connect().await?));
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        let exchange = async {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            if !head.status.is_success() {
-                let seconds = head.headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok());
-                let retry_after = seconds.and_then(|it| it.parse().ok()).map(Duration::from_secs);
-                return Err(ExportError::Status { status: head.status, retry_after });
-            }
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-            match body.map_or(0, |body| rejected_items(&body.to_bytes())) {
-                0 => Ok(()),
-                rejected => Err(ExportError::Rejected(rejected)),
-            }
-        };
-        // Errors of the connection that matter also reach `exchange`.
-        let connection = async {
-            let _ = connection.await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            result = exchange => result,
-            never = connection => never,
+        let (request, url) = (self.request(body)?, &self.destination.endpoint.0);
+        let mut connection = HttpConnection::open_url(url, self.tls.as_ref()).await?;
+        let (head, body) = connection.send(request).await?.into_parts();
+        if !head.status.is_success() {
+            let seconds = head.headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok());
+            let retry_after = seconds.and_then(|it| it.parse().ok()).map(Duration::from_secs);
+            return Err(ExportError::Status { status: head.status, retry_after });
+        }
+        let body = connection.collect(body, MAX_RESPONSE_BYTES).await;
+        match body.map_or(0, |body| rejected_items(&body)) {
+            0 => Ok(()),
+            rejected => Err(ExportError::Rejected(rejected)),
         }
     }
 }

@@ -6,14 +6,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
-use http::{Method, Request, Response, Uri};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use http::{Method, Request, Uri};
+use http_body_util::Full;
 use percent_encoding::percent_decode_str;
-use rung_outbound::Environment;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use rung_outbound::{Environment, HttpConnection};
 
 use super::{SendError, connector};
 
@@ -29,13 +25,9 @@ pub(super) async fn call(
 ) -> Result<(), SendError> {
     let url: Uri = url.parse().map_err(|_| SendError::Invalid("URL"))?;
     let request = request(&url, id, body)?;
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    if url.scheme_str() == Some("http") {
-        exchange(TcpStream::connect((host, url.port_u16().unwrap_or(80))).await?, request).await
-    } else {
-        let connector = connector(environment).await?;
-        exchange(connector.connect(host, url.port_u16().unwrap_or(443)).await?, request).await
-    }
+    let tls =
+        if url.scheme_str() == Some("http") { None } else { Some(connector(environment).await?) };
+    exchange(HttpConnection::open_url(&url, tls.as_ref()).await?, request).await
 }
 
 fn request(url: &Uri, id: &str, body: Option<Vec<u8>>) -> Result<Request<Full<Bytes>>, SendError> {
@@ -60,24 +52,13 @@ fn request(url: &Uri, id: &str, body: Option<Vec<u8>>) -> Result<Request<Full<By
     request.body(Full::new(Bytes::from(body))).map_err(|_| SendError::Invalid("URL"))
 }
 
-async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<(), SendError>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let is_heartbeat = request.method() == Method::GET;
-    let mut response =
-        std::pin::pin!(async { confirm(sender.send_request(request).await?, is_heartbeat).await });
-    // The connection can end in the same poll that delivers the response.
-    tokio::select! {
-        response = &mut response => response,
-        _ = connection => response.await,
-    }
-}
-
 /// Redirects are not followed, and no body is quoted: an error page may contain the URL.
-async fn confirm(response: Response<Incoming>, is_heartbeat: bool) -> Result<(), SendError> {
+async fn exchange(
+    mut connection: HttpConnection<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
+) -> Result<(), SendError> {
+    let is_heartbeat = request.method() == Method::GET;
+    let response = connection.send(request).await?;
     let status = response.status();
     if !status.is_success() {
         let header = response.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok());
@@ -85,8 +66,8 @@ async fn confirm(response: Response<Incoming>, is_heartbeat: bool) -> Result<(),
         return Err(SendError::Status { status, retry_after });
     }
     if is_heartbeat
-        && let Ok(body) = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await
-        && body.to_bytes().trim_ascii() == UNKNOWN_CHECK
+        && let Ok(body) = connection.collect(response.into_body(), MAX_BODY_BYTES).await
+        && body.trim_ascii() == UNKNOWN_CHECK
     {
         return Err(SendError::UnknownCheck);
     }
