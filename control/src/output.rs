@@ -3,10 +3,10 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::ValueEnum;
 use rung_proto::{Code, Failure};
+pub use rung_system::now_ms;
 use serde::Serialize;
 
 use crate::render::table::Table;
@@ -213,10 +213,4 @@ impl Screen {
             self.note(text::failure(failure, self.error_color).trim_end());
         }
     }
-}
-
-/// Milliseconds since 1970.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

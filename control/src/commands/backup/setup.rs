@@ -1,6 +1,6 @@
 //! `ctl backup setup`.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::path::Path;
 use rung_api::{BackupChange, BackupClaim, BackupSetup, BackupStatus, BackupTarget, Change};
 use rung_backup_setup::{Credentials, RecoveryKey, parse_credentials, parse_target};
 use rung_proto::{Code, Failure};
+use rung_system::durable;
 
 use super::{PATH, millis};
 use crate::args::SetupArguments;
@@ -91,5 +92,5 @@ fn write_key(path: &Path, key: &RecoveryKey) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(key.to_file_text().as_bytes())?;
     file.sync_all()?;
-    File::open(std::path::absolute(path)?.parent().unwrap_or(path))?.sync_all()
+    durable::sync_parent(path)
 }

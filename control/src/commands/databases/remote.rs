@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rung_api::{BackupDone, RestoreReport};
 use rung_proto::{Code, Failure, Role};
+use rung_system::durable;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{absolute, shell};
@@ -55,7 +56,7 @@ pub async fn download(
     let bytes = size();
     file.as_file().sync_all().map_err(failed)?;
     file.persist_noclobber(&path).map_err(|error| failed(error.into()))?;
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    durable::sync_dir(directory).map_err(failed)?;
     Ok(BackupDone { path, bytes, position })
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use rung_proto::{Code, Digest, Failure};
+use rung_system::durable;
 
 use crate::archive::{ArchiveError, Limits, Summary};
 use crate::owners::Ownership;
@@ -306,8 +307,7 @@ impl Incoming {
         // The time of the last write of a slow upload may be long ago.
         self.file.set_modified(SystemTime::now()).map_err(disk(&self.path))?;
         self.file.sync_all().map_err(disk(&self.path))?;
-        fs::rename(&self.path, &target).map_err(disk(&target))?;
-        sync_parent(&target).map_err(disk(&target))
+        durable::rename(&self.path, &target).map_err(disk(&target))
     }
 }
 
@@ -356,13 +356,6 @@ pub fn remove_temporaries(dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]

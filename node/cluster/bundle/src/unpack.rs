@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use rung_system::durable;
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, RawMode, Uid};
 use rustix::io::Errno;
 
@@ -144,7 +145,7 @@ impl Building {
         rustix::fs::renameat_with(CWD, &self.path, CWD, target, rustix::fs::RenameFlags::NOREPLACE)
             .map_err(error)?;
         self.done = true;
-        crate::store::sync_parent(target).map_err(|e| write_error(target, e))
+        durable::sync_parent(target).map_err(|e| write_error(target, e))
     }
 }
 

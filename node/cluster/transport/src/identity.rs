@@ -1,13 +1,14 @@
 //! Who a node is: its name in a certificate, its key, and both on disk.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use ring::digest::{SHA256, digest};
 use rung_proto::{ClusterId, NodeId, encoding};
+use rung_system::durable;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
 use x509_parser::extensions::GeneralName;
@@ -405,15 +406,12 @@ fn read_bounded(path: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
 
 fn write_secret(path: &Path, bytes: &[u8]) -> Result<(), IdentityError> {
     let failed = |source| IdentityError::File { path: path.to_owned(), source };
-    let dir = path.parent().unwrap_or(Path::new("."));
     let temporary = temporary_path(path);
     let write = || -> io::Result<()> {
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        File::open(dir)?.sync_all()
+        durable::commit(&file, &temporary, path)
     };
     write().map_err(|error| {
         // Nothing is lost when this fails too: the next write uses another name.

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Method, Request};
@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use rung_api::{FaultRequest, RecoverRequest, SessionLink, TokenRequest};
 use rung_proto::{Code, Failure, Role};
+use rung_system::now_ms;
 use serde::de::DeserializeOwned;
 
 use crate::access::Right;
@@ -394,10 +395,6 @@ async fn read_body(shared: &Shared, body: Incoming) -> Result<Bytes, Failure> {
             Failure::new(Code::Usage, "the request's body cannot be read").because(error)
         })?;
     Ok(read.to_bytes())
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis)
 }
 
 fn millis(duration: Duration) -> u64 {

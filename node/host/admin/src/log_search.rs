@@ -1,10 +1,10 @@
 //! `GET /api/v1/logs/search`, and `GET /api/v1/routes`, which summarizes a search.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rung_api::LogSearch;
 use rung_proto::{Code, Failure};
+use rung_system::now_ms;
 
 use crate::access::Right;
 use crate::caller::Caller;
@@ -43,11 +43,6 @@ pub async fn routes(shared: &Shared, query: &str) -> Result<Reply, Failure> {
         query.value("sort")?.unwrap_or_default(),
     );
     Ok(respond::json(&within(shared.config.limits.read, top).await?))
-}
-
-fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub async fn handle(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Reply, Failure> {

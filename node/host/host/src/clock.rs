@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+pub use rung_system::now_ms;
+
 /// Both clocks at the start of the membership, whose times advance monotonically from there.
 static MEMBERSHIP_START: OnceLock<(Instant, u64)> = OnceLock::new();
 
@@ -10,12 +12,6 @@ static MEMBERSHIP_START: OnceLock<(Instant, u64)> = OnceLock::new();
 pub fn now_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Milliseconds since 1970; 0 on a clock before that.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn mark_membership_start() {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
 use rung_cdn::{Body, Cache, Field, Fill, Look, Reader, Request, Response, Verdict};
@@ -10,6 +9,7 @@ use rung_lb::head::BodyLength;
 use rung_lb::request_head::RequestHead;
 use rung_lb::response_head::ResponseHead;
 use rung_lb::{Asked, BodyStream, CachedBody, CachedResponse, Looked, Recorded, Recorder, Rewrite};
+use rung_system::now_ms;
 
 /// Answers requests for files of apps; `None` where there is none.
 type FindFile = Box<dyn Fn(&Request<'_>) -> Option<Looked> + Send + Sync>;
@@ -33,11 +33,6 @@ impl fmt::Debug for Edge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Edge")
     }
-}
-
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl rung_lb::Cache for Edge {

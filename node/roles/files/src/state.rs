@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use rung_proto::{NodeId, encoding};
 use rung_shard::{Shard, ShardPlace};
+pub(crate) use rung_system::now_ms;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
@@ -134,8 +134,4 @@ pub(crate) fn members(shard: &Shard) -> Members {
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

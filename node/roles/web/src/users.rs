@@ -10,6 +10,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rung_bundle::Owner;
+use rung_system::durable;
 use rustix::fs::FlockOperation;
 use rustix::process::Signal;
 
@@ -232,10 +233,7 @@ impl Users {
     }
 
     fn save(&self, last: &BTreeMap<String, u32>) -> io::Result<()> {
-        let temporary = self.path.with_extension("tmp");
-        fs::write(&temporary, serde_json::to_vec(last).map_err(io::Error::other)?)?;
-        File::open(&temporary)?.sync_all()?;
-        fs::rename(&temporary, &self.path)
+        durable::replace(&self.path, &serde_json::to_vec(last).map_err(io::Error::other)?)
     }
 }
 

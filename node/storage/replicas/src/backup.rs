@@ -18,6 +18,7 @@ use rung_proto::{Code, Failure, GroupId, NodeId};
 use rung_shard::{Cancel, ReadLevel, Shard, ShardError};
 use rung_sql::Executor;
 use rung_sql::sharding::{JoinError, join_shards};
+use rung_system::durable;
 use rusqlite::Connection;
 use rusqlite::backup::{Backup, StepResult};
 
@@ -126,7 +127,7 @@ pub async fn back_up(
     let target = path.clone();
     let (token, bytes) = blocking(move || {
         let named = written.and_then(|token| {
-            let named = std::fs::rename(&unfinished, &target).map(|()| token);
+            let named = durable::rename(&unfinished, &target).map(|()| token);
             named.map_err(|error| failed("the backup could not be moved to its final path", error))
         });
         let token = named.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;

@@ -24,6 +24,7 @@ use rung_host::storage_health::DIVERGED;
 use rung_pages::{PagesError, Reader, Reading};
 use rung_proto::{Code, Failure, GroupId, NodeId};
 use rung_shard::{Former, FormerError};
+use rung_system::durable;
 use rusqlite::backup::Backup;
 use tokio::runtime::Handle;
 
@@ -205,8 +206,7 @@ fn write(name: &str, source: &Source, views: &Views) -> io::Result<()> {
     io::Seek::rewind(&mut rows)?;
     io::copy(&mut rows, &mut file)?;
     file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::rename(&unfinished, source.dir.join(name))?;
-    File::open(&source.dir)?.sync_all()
+    durable::rename(&unfinished, &source.dir.join(name))
 }
 
 /// What had been acknowledged, as far as the log tells, and then the rest.

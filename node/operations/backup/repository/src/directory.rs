@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use rung_system::durable;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -86,7 +87,7 @@ impl Directory {
             // As in a bucket, a folder exists only while it has objects.
             let mut folders = path.ancestors().skip(1);
             let kept = folders.find(|it| *it == operation.root || fs::remove_dir(it).is_err());
-            let synced = kept.map_or(Ok(None), |folder| optional(sync_directory(folder)));
+            let synced = kept.map_or(Ok(None), |folder| optional(durable::sync_dir(folder)));
             synced.map(drop).map_err(RepositoryError::io(&path))
         })
         .await
@@ -217,8 +218,7 @@ impl Operation {
             folder.push(name);
             create_directory(&folder)?;
         }
-        fs::rename(temporary, self.root.join(key))?;
-        sync_directory(&folder)
+        durable::rename(temporary, &self.root.join(key))
     }
 
     /// The keys directly in a folder, in descending order. Those of folders end with `/`.
@@ -251,19 +251,9 @@ fn read_chunk(reader: &mut dyn Read, buffer: &mut Vec<u8>) -> io::Result<bool> {
 
 fn create_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
-        Ok(()) => path.parent().map_or(Ok(()), sync_directory),
+        Ok(()) => durable::sync_parent(path),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
-    }
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    match File::open(path)?.sync_all() {
-        // SMB and some FUSE file systems cannot sync a directory.
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
-            Ok(())
-        }
-        result => result,
     }
 }
 

@@ -1,10 +1,10 @@
 //! Destinations of a download. Their methods block.
 
-use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use rung_system::durable;
 use tempfile::NamedTempFile;
 
 use crate::age::{AgeError, Decryptor};
@@ -95,7 +95,7 @@ impl Sink for FileSink {
         let failed = RepositoryError::io(&self.path);
         file.as_file().sync_all().map_err(&failed)?;
         file.persist(&self.path).map_err(|error| failed(error.error))?;
-        File::open(self.directory()).and_then(|directory| directory.sync_all()).map_err(failed)
+        durable::sync_parent(&self.path).map_err(failed)
     }
 }
 

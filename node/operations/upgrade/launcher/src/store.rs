@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ring::digest::{Context, SHA256};
 use rung_proto::OperationId;
+use rung_system::durable;
 use serde::{Deserialize, Serialize};
 
 const RECORD_FILE: &str = "record.json";
@@ -154,7 +155,7 @@ impl BinaryStore {
             let temporary = path.with_extension("new");
             let mut file = create_file(&temporary, 0o600)?;
             file.write_all(&serde_json::to_vec_pretty(record)?)?;
-            commit(&file, &temporary, &path)
+            durable::commit(&file, &temporary, &path)
         };
         write().map_err(at(&path))
     }
@@ -178,7 +179,7 @@ impl BinaryStore {
         if Fingerprint::copy(content, &file).map_err(at(&temporary))? != *expected {
             return Err(StoreError::WrongChecksum);
         }
-        commit(&file, &temporary, &path).map_err(at(&path))
+        durable::commit(&file, &temporary, &path).map_err(at(&path))
     }
 
     /// Removes the binaries that the record does not name.
@@ -199,20 +200,10 @@ impl BinaryStore {
 fn create_private_dir(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        created => created.and_then(|()| sync_parent(path)),
+        created => created.and_then(|()| durable::sync_parent(path)),
     }
 }
 
 fn create_file(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(true).write(true).mode(mode).open(path)
-}
-
-fn commit(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    sync_parent(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }

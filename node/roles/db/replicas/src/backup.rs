@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use rung_api::{BackupDone, RestoreDone, RestoreReport};
 use rung_host::Host;
 use rung_proto::{Code, Failure};
+use rung_system::durable;
 
 use crate::Replicas;
 use crate::member::Member;
@@ -108,7 +109,7 @@ async fn write(
     let database = database.split_once('/').map_or(database, |(_, database)| database);
     let dumped = rung_postgres::dump(&member.home, member.is_primary(), database, output).await;
     dumped.map_err(|error| failed(NOT_WRITTEN, error))?;
-    file.sync_all().and_then(|()| std::fs::rename(unfinished, path)).map_err(not_written)
+    durable::commit(&file, unfinished, path).map_err(not_written)
 }
 
 /// Replaces the content of a database with a backup.

@@ -5,11 +5,11 @@ mod file_store;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use md5::{Digest, Md5};
+use rung_system::now_ms;
 
 use crate::{
     Attributes, Body, Bucket, BucketError, Condition, Content, FileStore, ListQuery, Listing,
@@ -348,8 +348,4 @@ fn validate(key: &str, attributes: &Attributes) -> Result<(), BucketError> {
 
 fn hex(md5: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(md5))
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }

@@ -1,7 +1,7 @@
 //! The blob files of one bucket on this node. Functions that touch the disk block.
 
 use std::collections::HashMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use rung_system::durable;
 use tokio::sync::Notify;
 
 use super::format::{Blob, BlobId};
@@ -154,7 +155,7 @@ impl BlobStore {
             }
             // The bucket's directory, the root, and the parent in which the root was created.
             let parents = self.dir.ancestors().take(3);
-            parents.filter(|path| !path.as_os_str().is_empty()).try_for_each(sync_directory)?;
+            parents.filter(|path| !path.as_os_str().is_empty()).try_for_each(durable::sync_dir)?;
             *prepared = true;
         }
         Ok(())
@@ -282,10 +283,6 @@ impl BlobStore {
 
 fn folder_of(id: BlobId) -> u8 {
     id.to_bytes()[0] % FOLDERS
-}
-
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {

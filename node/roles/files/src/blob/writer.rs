@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use rung_system::durable;
 use rustix::fs::{Advice, fadvise};
 
 use super::format::Blob;
-use super::store::{BlobStore, sync_directory};
+use super::store::BlobStore;
 use crate::state::lock;
 
 /// Writeback is started after this many bytes, so that the final sync is short.
@@ -98,7 +99,7 @@ impl BlobWriter {
             file.sync_data()?;
         }
         fs::rename(temporary, &path)?;
-        let synced = file.sync_all().and_then(|()| path.parent().map_or(Ok(()), sync_directory));
+        let synced = file.sync_all().and_then(|()| durable::sync_parent(&path));
         if let Err(error) = &synced {
             self.store.suspect(self.blob, error);
             return synced;

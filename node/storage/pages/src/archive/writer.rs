@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
+use rung_system::durable;
+
 use super::catalog::{Catalog, EntriesFile, rank};
 use super::format::{ArchiveId, BaseHeader, END_BYTES, SegmentEnd, SegmentHeader};
 use super::segment::Record;
@@ -527,5 +529,5 @@ impl OpenSegment {
 }
 
 fn sync_dir(dir: &Path) -> Result<(), ArchiveError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error("sync", dir))
+    durable::sync_dir(dir).map_err(io_error("sync", dir))
 }

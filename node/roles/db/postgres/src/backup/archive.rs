@@ -13,8 +13,10 @@ use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use rung_system::durable;
+pub(crate) use rung_system::now_ms;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -83,10 +85,6 @@ pub struct Archived {
     pub base_ms: Option<u64>,
     /// How often the log went on without it.
     pub gaps: u64,
-}
-
-pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
 
 /// A base, or a log, by the time in its name.
@@ -325,8 +323,7 @@ async fn make_base(
         fs::write(new.join("start"), start)?;
         give(&new.join("start"), account)?;
         fs::File::open(new.join("base.tar.gz"))?.sync_all()?;
-        fs::rename(&new, path.join(format!("base-{}", now_ms())))?;
-        fs::File::open(&path)?.sync_all()
+        durable::rename(&new, &path.join(format!("base-{}", now_ms())))
     })
     .await
 }

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use rung_proto::encoding;
+use rung_system::durable;
 use serde::{Deserialize, Serialize};
 
 use crate::Problem;
@@ -52,11 +53,7 @@ impl Home {
     /// # Errors
     /// When the disk fails, or something is there.
     pub fn move_to(&self, path: &Path) -> Result<(), Problem> {
-        let moved = || {
-            fs::rename(self.path(), path)?;
-            path.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())
-        };
-        moved().map_err(|error| Problem::because(path.display(), error))
+        durable::rename(self.path(), path).map_err(|error| Problem::because(path.display(), error))
     }
 }
 

@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use rung_proto::NodeId;
+use rung_system::durable;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use tokio::net::UnixListener;
@@ -162,9 +163,7 @@ impl Home {
             let mut file = File::create(&new)?;
             file.set_permissions(Permissions::from_mode(0o644))?;
             file.write_all(content.as_ref())?;
-            file.sync_all()?;
-            fs::rename(&new, &path)?;
-            File::open(&self.0)?.sync_all()
+            durable::commit(&file, &new, &path)
         };
         written().map_err(self.failed())
     }
@@ -206,10 +205,10 @@ impl Home {
                 }
                 exchanged => exchanged?,
             }
-            File::open(&self.0)?.sync_all()?;
+            durable::sync_dir(&self.0)?;
             remove(&self.0.join(JOINING))?;
             remove(&self.0.join(DAMAGED))?;
-            File::open(&self.0)?.sync_all()?;
+            durable::sync_dir(&self.0)?;
             remove_all(&self.unfinished())
         };
         finished().map_err(self.failed())
@@ -236,7 +235,7 @@ impl Home {
     /// Durably withdraws the floor, after which the replica may confirm commits.
     pub(crate) fn has_joined(&self) -> Result<(), Problem> {
         let removed = remove(&self.0.join(JOINING));
-        removed.and_then(|()| File::open(&self.0)?.sync_all()).map_err(self.failed())
+        removed.and_then(|()| durable::sync_dir(&self.0)).map_err(self.failed())
     }
 
     /// The term whose log makes a database of the data; 0 if it is beyond that.
@@ -302,9 +301,7 @@ impl Home {
                 fchown(&file, Some(uid), Some(gid))?;
             }
             file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&new, &path)?;
-            path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+            durable::commit(&file, &new, &path)
         };
         put().map_err(self.failed())
     }

@@ -5,6 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
+use rung_system::durable;
+
 use crate::Problem;
 use crate::server::home::Home;
 
@@ -122,7 +124,7 @@ fn set_aside_diverged(archive: &Path, forks: &[(u32, u64)]) -> io::Result<()> {
         };
         fs::rename(archive.join(&file), archive.join(format!("{name}.{suffix}")))?;
     }
-    File::open(archive)?.sync_all()
+    durable::sync_dir(archive)
 }
 
 /// Whether a segment lacks something before `fork` that the former timeline's segment has.

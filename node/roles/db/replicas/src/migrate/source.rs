@@ -9,6 +9,7 @@ use rung_proto::OperationId;
 use rung_shard::{Cancel, ReadLevel, Shard, Token, Verdict};
 use rung_sql::mirror::{ChangedRows, Interruption, Mirror, MirrorError, Tracker};
 use rung_sql::{Executor, ScriptError};
+use rung_system::durable;
 use tempfile::{NamedTempFile, TempPath};
 use tokio::time::{Instant, sleep};
 
@@ -146,7 +147,7 @@ impl Source {
     /// Retains the mirror as a backup.
     pub fn persist(self, dir: &Path, name: &str) -> std::io::Result<()> {
         self.file.persist(dir.join(name))?;
-        std::fs::File::open(dir)?.sync_all()
+        durable::sync_dir(dir)
     }
 }
 

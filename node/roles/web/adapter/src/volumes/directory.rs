@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rung_api::soft::VolumeStatus;
 use rung_host::data_dir::disk_failure;
 use rung_proto::Failure;
+use rung_system::durable;
 use rung_web::volume::{Chunk, Discard, Index, Scanner, read_chunk, write};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -106,7 +107,7 @@ impl Directory {
 
     pub async fn is_complete(&self) -> Result<bool, Failure> {
         self.run(|path, _| {
-            path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
+            durable::sync_parent(path)?;
             path.try_exists()
         })
         .await
