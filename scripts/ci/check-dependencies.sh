@@ -14,4 +14,4 @@ if ! command -v cargo-deny >/dev/null; then
         cargo install --quiet --debug --locked --root "$prefix" "cargo-deny@$version"
 fi
 [ $# -gt 0 ] || set -- bans licenses sources
-exec cargo-deny --locked check --config .ci/deny.toml --hide-inclusion-graph "$@"
+exec cargo-deny --locked check --hide-inclusion-graph "$@"
