@@ -7,6 +7,9 @@ use openraft::EntryPayload;
 use crate::entry;
 use crate::group::Group;
 use crate::state_machine::Committed;
+use crate::status::Position;
+
+const SEARCH_BYTES: usize = 1 << 20;
 
 /// A piece of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,6 +27,37 @@ pub enum AppliedLog {
 }
 
 impl Group {
+    /// Commits a follower's log up to the first entry of `term` whose payload `is_committed`
+    /// accepts. The caller must have the leader's word for that. It delays an election as a
+    /// heartbeat does, and does nothing once this node has left that term.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub async fn commit_acknowledged(
+        &self,
+        term: u64,
+        is_committed: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let log = &self.0.log;
+        let ballot = log.ballot().filter(|it| it.term == term && it.node != self.0.node);
+        let Some((ballot, last)) = ballot.zip(log.last()) else { return Ok(()) };
+        let mut next = log.committed().map(|committed| committed.index + 1);
+        while let Some(from) = next.take() {
+            for one in log.read(from, last.index + 1, SEARCH_BYTES).await? {
+                let index = one.log_id.index;
+                if let EntryPayload::Normal(payload) = &one.payload
+                    && one.log_id.leader_id.term == term
+                    && is_committed(&entry::proposed(payload))
+                {
+                    self.learn_commit(ballot.node, Position { term, index }).await;
+                    return Ok(());
+                }
+                next = Some(index + 1);
+            }
+        }
+        Ok(())
+    }
+
     /// The entries that are applied on this node, from an index of the log on: about
     /// so many bytes of them, one entry at least.
     ///

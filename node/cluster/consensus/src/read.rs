@@ -239,7 +239,7 @@ impl Group {
     }
 
     /// Passes a commit of the leader's own term to Raft, as a heartbeat from that leader.
-    async fn learn_commit(&self, leader: NodeId, commit: Position) {
+    pub(crate) async fn learn_commit(&self, leader: NodeId, commit: Position) {
         let ballot = Ballot { term: commit.term, node: leader, granted: true };
         let leader_commit = Some(log_id(commit));
         let is_new = self.0.metrics.borrow_watched().cluster_committed < leader_commit;

@@ -61,6 +61,8 @@ pub enum Part {
     ConditionalWrite,
     /// It writes what depends on other rows, too.
     Write,
+    /// It takes the writer, so that its outcome cannot change. A snapshot only rehearses it.
+    Locking,
 }
 
 impl<R> Trial<R> {
@@ -222,7 +224,7 @@ impl Draft {
     /// Whether a part may be executed here.
     pub fn takes<R>(&self, trial: &Trial<R>) -> bool {
         match trial {
-            Trial::Never => false,
+            Trial::Never | Trial::Kept { part: Part::Locking, .. } => false,
             Trial::Forgotten => true,
             Trial::Kept { key, .. } => {
                 self.steps.len() < self.core.config.limits.draft_statements

@@ -77,7 +77,8 @@ impl Fresh {
         }
     }
 
-    /// A former primary counts as one until it has caught up with its successor.
+    /// A former primary counts as one until it has caught up with its successor, or has lost
+    /// contact after following it.
     async fn check_lease(
         &self,
         core: &Core,
@@ -102,7 +103,11 @@ impl Fresh {
             return Ok(());
         }
         let until = until.min(now + lease + LEASE_TIMEOUT);
-        self.strict.wait(group, since, until).await.map_err(|_| ShardError::NoQuorum)?;
+        let is_confirmed = self.strict.wait(group, since, until).await.is_ok();
+        let has_followed = !is_leader && core.gate.position().epoch > led;
+        if !is_confirmed && !has_followed {
+            return Err(ShardError::NoQuorum);
+        }
         if !is_leader {
             let _ = core.led_epoch.compare_exchange(led, 0, Ordering::Relaxed, Ordering::Relaxed);
         }

@@ -105,6 +105,16 @@ impl WriteTransaction {
         Self::new(shard, State::Draft(Box::new(draft)))
     }
 
+    /// Lets results that the pending commits do not affect leave before those are settled. A
+    /// former draft does that anyway. Call this before the first statement.
+    #[must_use]
+    pub fn with_rehearsals(mut self) -> Self {
+        if let State::Held(handle) = &mut self.state {
+            handle.steps = Some(Box::new(Steps::new(&handle.core)));
+        }
+        self
+    }
+
     /// `None` while the transaction is optimistic.
     pub fn writer_hold(&self) -> Option<WriterHold> {
         let State::Held(handle) = &self.state else { return None };

@@ -16,6 +16,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
+mod acknowledged;
 mod alone;
 mod archive;
 mod barrier;

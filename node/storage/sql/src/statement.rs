@@ -426,6 +426,13 @@ impl Statement {
         }
     }
 
+    /// Whether it is a query, `INSERT`, `UPDATE` or `DELETE`.
+    pub fn is_dml(&self) -> bool {
+        use ast::Statement::{Delete, Insert, Query, Update};
+        let Body::Statement(statement) = self.body() else { return false };
+        matches!(**statement, Query(_) | Insert(_) | Update(_) | Delete(_))
+    }
+
     /// What its effect depends on, if it writes.
     pub fn scope(&self) -> Scope {
         *self.0.form.scope.get_or_init(|| match self.body() {

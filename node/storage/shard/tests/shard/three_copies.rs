@@ -120,6 +120,33 @@ async fn a_replaced_primary_answers_no_empty_write_and_no_session_read() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_replica_applies_what_was_acknowledged_but_not_announced() {
+    let cluster = Cluster::start_with(2, |config| config.group.commit_delay = Some(PATIENCE)).await;
+    let (primary, shard) = cluster.primary().await;
+    let replica = cluster.shard(3 - primary);
+    write(&shard, "CREATE TABLE t(x)").await.unwrap();
+    let token = write(&shard, "INSERT INTO t VALUES (1)").await.unwrap();
+    cluster.isolate(primary);
+    replica.apply_acknowledged(token).await;
+    eventually("the replica applies the write", || replica.position() == token).await;
+    assert_eq!(read(replica, ReadLevel::Session(token), COUNT).await, Ok(1));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_primary_that_has_followed_serves_session_reads_in_isolation() {
+    let cluster = Cluster::start(3).await;
+    let (old, shard) = cluster.primary().await;
+    cluster.isolate(old);
+    let token = write(&another_primary(&cluster, old).await, "CREATE TABLE t(x)").await.unwrap();
+    cluster.mend();
+    eventually("the former primary follows", || shard.position() == token).await;
+    cluster.isolate(old);
+    assert_eq!(read(&shard, ReadLevel::Session(token), COUNT).await, Ok(0));
+    cluster.stop().await;
+}
+
 async fn another_primary(cluster: &Cluster, than: u64) -> Shard {
     let others = cluster.nodes.iter().filter(|(node, _)| **node != than);
     let others: Vec<Shard> = others.map(|(_, it)| it.shard.clone()).collect();
