@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::check::list_append::Order;
 use crate::check::rows::Numbered;
+use crate::check::updates::{self, Update};
 use crate::check::{Nanos, Outcome, Timed, list_append, registers, rows, session_reads};
 use crate::cluster::{Cluster, SOON};
 use crate::database::serves;
@@ -23,6 +24,8 @@ const DATABASE: &str = "attacked";
 const SHOWN: usize = 5;
 /// The processes of a server have noticed by then that it was killed.
 const DYING: Duration = Duration::from_millis(50);
+/// Well beyond the 3 s after which default reads fall back to the local replica.
+const ISOLATION: Duration = Duration::from_secs(10);
 
 /// A cluster, its database and its clients.
 #[derive(Debug)]
@@ -64,6 +67,7 @@ pub struct Findings {
     pub registers: (usize, Vec<registers::Fault>),
     pub lists: (usize, Vec<list_append::Fault>),
     pub sessions: (usize, Vec<session_reads::WentBack>),
+    pub updates: (usize, Vec<(Update, Update)>),
     /// With transfers: wrong balances, and prepared transactions or slots that were left behind.
     pub transfers: Option<Vec<String>>,
     /// What writers were told when they were not served, and how often.
@@ -281,6 +285,27 @@ impl Attack {
         self.settle();
     }
 
+    /// Cuts a replica off until its reads fall back. If `is_quiet`, it has applied every write
+    /// at that moment.
+    ///
+    /// # Panics
+    /// When nodes have no machines of their own.
+    #[track_caller]
+    pub fn isolate_replica(&mut self, is_quiet: bool) {
+        let shard = self.cluster.shard(DATABASE, &[]).expect("the database's status");
+        let mut nodes = shard.replicas.iter().map(|replica| &replica.node);
+        let Some(node) = nodes.rfind(|node| Some(*node) != shard.primary.as_ref()) else { return };
+        let suspended = is_quiet.then(|| self.load.suspend());
+        if is_quiet {
+            self.cluster.wait_level(DATABASE);
+        }
+        self.cluster.machines().expect("a cluster on machines").isolate(node, Cut::Both);
+        drop(suspended);
+        std::thread::sleep(ISOLATION);
+        self.cluster.machines().expect("a cluster on machines").heal(node);
+        self.settle();
+    }
+
     /// kill -9 of all nodes at once; then all are started again.
     #[track_caller]
     pub fn kill_everybody(&mut self) {
@@ -392,6 +417,7 @@ impl Attack {
             registers: (records.registers.len(), registers::check(&records.registers)),
             lists: (records.lists.len(), list_append::check(&records.lists, Order::RealTime)),
             sessions: (records.sessions.len(), session_reads::check(&records.sessions)),
+            updates: (records.updates.len(), updates::check(&records.updates)),
             transfers,
             told: told(&records.rows),
         }
@@ -448,6 +474,7 @@ impl Findings {
             && !self.told.keys().any(|error| error.contains("28P01"))
             && self.lists.1.is_empty()
             && self.sessions.1.is_empty()
+            && self.updates.1.is_empty()
     }
 
     /// # Panics
@@ -511,6 +538,8 @@ impl fmt::Display for Findings {
         list(f, &self.lists.1, ToString::to_string)?;
         writeln!(f, "sessions: {} reads, {} faults", self.sessions.0, self.sessions.1.len())?;
         list(f, &self.sessions.1, ToString::to_string)?;
+        writeln!(f, "updates: {} attempts, {} lost writes", self.updates.0, self.updates.1.len())?;
+        list(f, &self.updates.1, |(lost, by)| format!("{} was lost to {by:?}", lost.written))?;
         if let Some(faults) = &self.transfers {
             writeln!(f, "balances, prepared transactions and slots: {} faults", faults.len())?;
             list(f, faults, String::clone)?;

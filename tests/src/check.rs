@@ -10,6 +10,7 @@ pub mod objects;
 pub mod registers;
 pub mod rows;
 pub mod session_reads;
+pub mod updates;
 
 /// Nanoseconds since a run began, on the clock of the process that holds all its
 /// clients.

@@ -16,6 +16,7 @@ use crate::check::list_append::Transaction;
 use crate::check::registers::Keyed;
 use crate::check::rows::Numbered;
 use crate::check::session_reads::SessionRead;
+use crate::check::updates::Update;
 use crate::check::{Nanos, Outcome, Timed};
 use crate::namespaces;
 use crate::sql::{Door, SqlClient};
@@ -24,6 +25,7 @@ mod lists;
 mod registers;
 mod sessions;
 mod transfers;
+mod updates;
 mod writers;
 
 pub use transfers::{all_shards_commit, balances_agree, distribute_accounts};
@@ -40,6 +42,8 @@ pub struct Mix {
     pub registers: u32,
     pub lists: u32,
     pub sessions: u32,
+    /// Read-modify-write clients. Every second one uses autocommit.
+    pub updaters: u32,
     /// From one operation of a client to the next.
     pub pause: Duration,
     /// Whether pauses are longer outside `scripts/test.sh long`. At the full rate, one cluster
@@ -75,6 +79,7 @@ impl Mix {
         registers: 2,
         lists: 2,
         sessions: 1,
+        updaters: 0,
         pause: Duration::from_millis(10),
         is_throttled: true,
         is_rung: true,
@@ -105,6 +110,8 @@ pub struct Doors {
 pub(crate) struct Shared {
     begun: Instant,
     stop: AtomicBool,
+    /// Clients wait between operations while this is write-locked.
+    suspension: tokio::sync::RwLock<()>,
     mix: Mix,
     next_client: AtomicU32,
     register_clients: AtomicU32,
@@ -127,6 +134,7 @@ pub struct Records {
     pub registers: Vec<Timed<Keyed>>,
     pub lists: Vec<Transaction>,
     pub sessions: Vec<SessionRead>,
+    pub updates: Vec<Timed<Update>>,
     /// Reads of a session that were not answered.
     pub sessions_unanswered: u64,
 }
@@ -163,6 +171,7 @@ impl Shared {
         let pause = if served { self.mix.pause } else { AGAIN };
         let factor = if self.mix.is_throttled { rung_test_support::size(4, 1) } else { 1 };
         tokio::time::sleep(pause * factor).await;
+        drop(self.suspension.read().await);
     }
 }
 
@@ -184,6 +193,7 @@ pub fn make_tables(door: &Door, mix: &Mix) {
         registers::tables(mix),
         lists::tables(mix),
         sessions::tables(mix),
+        updates::tables(mix),
         if mix.is_spread && mix.is_rung { SPREAD } else { "" }.to_owned(),
     ];
     let made = on_door(door, async |client| {
@@ -234,6 +244,7 @@ impl Workload {
         let shared = Arc::new(Shared {
             begun: Instant::now(),
             stop: AtomicBool::new(false),
+            suspension: tokio::sync::RwLock::new(()),
             mix,
             register_clients: AtomicU32::new(0),
             next_client: AtomicU32::new(0),
@@ -254,6 +265,11 @@ impl Workload {
 
     pub fn now(&self) -> Nanos {
         self.shared.now()
+    }
+
+    /// No client begins another operation until the guard is dropped.
+    pub fn suspend(&self) -> tokio::sync::RwLockWriteGuard<'_, ()> {
+        self.shared.suspension.blocking_write()
     }
 
     /// Acknowledged writers' transactions so far.
@@ -339,6 +355,9 @@ fn run_door(shared: &Arc<Shared>, doors: &Doors) {
     }
     for _ in 0..shared.mix.sessions {
         local.spawn_local(sessions::run(Arc::clone(shared), doors.clone()));
+    }
+    for number in 0..shared.mix.updaters {
+        local.spawn_local(updates::run(Arc::clone(shared), doors.write.clone(), number % 2 == 1));
     }
     // Ends when all of them have ended.
     runtime.block_on(local);

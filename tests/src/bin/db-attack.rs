@@ -35,6 +35,9 @@ struct Options {
     /// Cuts of the primary: outward, inward and both ways by turns
     #[arg(long, default_value_t = 6)]
     cuts: u32,
+    /// Cuts of a replica, which last until its reads fall back [default: a third of --cuts]
+    #[arg(long)]
+    isolations: Option<u32>,
     /// Ends of all nodes at once
     #[arg(long, default_value_t = 3)]
     blackouts: u32,
@@ -60,17 +63,19 @@ fn main() -> ExitCode {
     let options = Options::parse();
     let mut builder = Cluster::builder().nodes(options.nodes).dcs(&["east", "west", "north"]);
     let mut cuts = options.cuts;
+    let mut isolations = options.isolations.unwrap_or(cuts.div_ceil(3));
+    let has_cuts = cuts + isolations > 0;
     match missing() {
-        Some(why) if cuts > 0 => {
+        Some(why) if has_cuts => {
             println!("no cuts: {why}");
-            cuts = 0;
+            (cuts, isolations) = (0, 0);
         }
-        _ => builder = if cuts > 0 { Builder::on_machines(builder) } else { builder },
+        _ => builder = if has_cuts { Builder::on_machines(builder) } else { builder },
     }
     let mix = if options.rows_only || options.postgres && options.shards > 1 {
         Mix::WRITERS
     } else {
-        Mix::ALL
+        Mix { updaters: 2, ..Mix::ALL }
     };
     let is_spread = options.shards > 1;
     let lists = if is_spread { 0 } else { mix.lists };
@@ -89,6 +94,9 @@ fn main() -> ExitCode {
             act(&mut attack, turn);
         }
     };
+    repeat("isolate", isolations, &mut |attack, turn| {
+        attack.isolate_replica(turn.is_multiple_of(2) && !is_spread);
+    });
     repeat("promote", options.promotions, &mut |attack, _| attack.promote());
     repeat("kill", options.kills, &mut |attack, _| attack.kill_primary());
     repeat("crash", options.crashes, &mut |attack, _| attack.kill_server());

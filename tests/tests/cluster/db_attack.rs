@@ -55,6 +55,21 @@ fn a_primary_that_is_cut_off_acknowledges_nothing_alone() {
 
 #[test]
 #[ignore = "long"]
+fn an_isolated_replica_loses_no_update_at_the_default_level() {
+    if skipped(missing()) {
+        return;
+    }
+    let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
+    let mix = Mix { writers: 1, updaters: 2, ..Mix::WRITERS };
+    let mut attack = Attack::begin(builder.on_machines().start(), mix);
+    attack.isolate_replica(true);
+    let findings = attack.end();
+    findings.expect_sound();
+    assert!(findings.updates.0 > 0);
+}
+
+#[test]
+#[ignore = "long"]
 fn copies_on_other_continents_keep_their_primary_and_replace_one_that_died() {
     if skipped(missing()) {
         return;
