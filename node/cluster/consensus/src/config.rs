@@ -24,6 +24,9 @@ pub struct GroupConfig {
     /// How long a commit waits for the next entries, before a one-way message announces it to
     /// nearby followers. It needs [`crate::Consensus::allow_leases`]; a read barrier does not wait.
     pub commit_delay: Option<Duration>,
+    /// Whether nearby followers learn of commits in small batches, which are cheaper to apply.
+    /// Set `commit_delay` to the period of the shared heartbeat, whose packet then ends a batch.
+    pub batches_commits: bool,
     /// A snapshot is made after this many entries since the last one.
     pub snapshot_entries: u64,
     /// And after this many bytes of entries since the last one.
@@ -59,6 +62,7 @@ impl GroupConfig {
             election: (Duration::from_secs(1), Duration::from_secs(2)),
             sleep_after: Some(Duration::from_millis(100)),
             commit_delay: None,
+            batches_commits: false,
             snapshot_entries: 10_000,
             snapshot_bytes: 64 << 20,
             keep_entries: 1_000,

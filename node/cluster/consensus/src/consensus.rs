@@ -319,6 +319,7 @@ impl Consensus {
         let contacts = Arc::new(Contacts::new(leases, config.election_max()));
         let peers = Peers {
             commit_delay: config.commit_delay,
+            batches_commits: config.batches_commits,
             contacts: Arc::clone(&contacts),
             traffic: Arc::default(),
             network: Arc::clone(&shared.network),

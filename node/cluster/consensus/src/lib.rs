@@ -14,6 +14,7 @@
 
 mod applied_log;
 mod closed;
+mod commit_batch;
 mod config;
 mod consensus;
 mod contacts;

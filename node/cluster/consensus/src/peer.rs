@@ -27,8 +27,9 @@ use openraft::raft::{
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, sleep_until};
 
+use crate::commit_batch::CommitBatch;
 use crate::contacts::{Contacts, Stamp};
 use crate::message::{Answer, Ballot, Header, Request, SnapshotHeader, encode_request};
 use crate::network::{ByteStream, Network, NetworkError};
@@ -55,6 +56,7 @@ pub(crate) struct Peers {
     pub is_muted: Arc<AtomicBool>,
     pub is_verified_by: Option<crate::reversion::IsVerifiedBy>,
     pub commit_delay: Option<Duration>,
+    pub batches_commits: bool,
     pub contacts: Arc<Contacts>,
     pub traffic: Arc<Traffic>,
 }
@@ -261,6 +263,7 @@ impl RaftNetworkV2<Types> for Peer {
             under_way: VecDeque::new(),
             last: None,
             held: None,
+            batch: CommitBatch::default(),
             answered: 0,
             ended: false,
         };
@@ -345,6 +348,10 @@ impl Peer {
         let contacts = &self.peers.contacts;
         let delay = self.peers.commit_delay.filter(|_| contacts.has_lease_protocol())?;
         Some(if contacts.round_trip(self.to) < NEARBY { delay } else { HELD })
+    }
+
+    fn batch_period(&self) -> Option<Duration> {
+        self.peers.batches_commits.then(|| self.commit_delay())?.filter(|delay| *delay > HELD)
     }
 
     fn announce_commit(&self, request: &AppendEntriesRequest<Types>) {
@@ -451,6 +458,7 @@ struct Pipeline<'s, S> {
     /// A message that says no more than that entries are committed, and how long it waits
     /// for the next one that has some.
     held: Option<(AppendEntriesRequest<Types>, Pin<Box<Sleep>>)>,
+    batch: CommitBatch,
     answered: u64,
     ended: bool,
 }
@@ -504,12 +512,17 @@ where
                 // The next one says what it says.
                 Poll::Ready(Some(request)) if self.says_only_what_is_committed(&request) => {
                     let until = self.held.take().map(|(_, until)| until);
-                    let delay = || self.peer.commit_delay().unwrap_or(HELD);
-                    let until = until.unwrap_or_else(|| Box::pin(sleep(delay())));
+                    let until = until.unwrap_or_else(|| match self.peer.batch_period() {
+                        Some(period) => Box::pin(sleep_until(rung_sched::tick_within(period))),
+                        None => Box::pin(sleep(self.peer.commit_delay().unwrap_or(HELD))),
+                    });
                     self.held = Some((request, until));
                 }
-                Poll::Ready(Some(request)) => {
+                Poll::Ready(Some(mut request)) => {
                     self.held = None;
+                    if self.peer.batch_period().is_some() {
+                        self.batch.add(&mut request);
+                    }
                     self.push(&request, context);
                 }
             }
@@ -518,6 +531,7 @@ where
             let is_due = self.input.is_none() || until.poll_unpin(context).is_ready();
             if is_due && self.peer.commit_delay().is_some() {
                 self.peer.announce_commit(&request);
+                self.batch = CommitBatch::default();
             } else if is_due && self.under_way.len() < self.peer.peers.window {
                 self.push(&request, context);
             } else {

@@ -288,6 +288,11 @@ impl Storage {
         if kind == Some(StoreKind::Queue) {
             config.limits.checkpoint_bytes = QUEUE_CHECKPOINT_BYTES;
         }
+        // Only the primary of these stores serves clients.
+        if matches!(kind, Some(StoreKind::Queue | StoreKind::Redis)) {
+            config.group.batches_commits = true;
+            config.group.commit_delay = Some(timing.shared_heartbeat());
+        }
         Shard::open(config, &self.host.consensus, first).await
     }
 }

@@ -131,8 +131,8 @@ impl Machine {
     }
 }
 
-/// So many pages are applied in some 100 microseconds.
-const LITTLE: usize = 8;
+/// This many pages, a batch of small commits, are applied in less than a millisecond.
+const LITTLE: usize = 32;
 
 fn position(entry: &Committed) -> Position {
     Position { term: entry.term, index: entry.index }

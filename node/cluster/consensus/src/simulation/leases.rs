@@ -95,3 +95,28 @@ fn an_idle_group_reads_and_commits_without_a_wakeup_round() {
         assert!(group.is_asleep());
     });
 }
+
+#[test]
+fn followers_apply_bounded_batches_and_still_read_current_data() {
+    block_on(0, async {
+        let commit_delay = Some(store().heartbeat);
+        let config = GroupConfig { batches_commits: true, commit_delay, ..store() };
+        let (cluster, leader, group) = start(0, config).await;
+        let follower = cluster.life(followers(&cluster, leader)[0]).unwrap().group;
+        let applied = |group: &crate::Group| group.status().borrow().applied.unwrap().index;
+        sleep(10 * SECOND).await;
+        let mut positions = Vec::new();
+        for number in 1..=36 {
+            write(&group, number).await;
+            positions.push(applied(&follower));
+            assert!(applied(&group) - applied(&follower) <= 10, "{positions:?}");
+        }
+        positions.dedup();
+        assert!(positions.len() <= 8, "{positions:?}");
+        sleep(STEP).await;
+        assert_eq!(follower.leased_barrier(20 * STEP).await.unwrap(), applied(&group));
+        write(&group, 37).await;
+        sleep(store().heartbeat + 20 * STEP).await;
+        assert_eq!(applied(&follower), applied(&group));
+    });
+}

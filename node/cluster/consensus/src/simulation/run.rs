@@ -69,13 +69,14 @@ impl Kind {
         if self == Kind::Drops { 1 } else { 3 }
     }
 
-    fn config(self) -> GroupConfig {
+    fn config(self, seed: u64) -> GroupConfig {
         let config = cluster::config();
         match self {
             Kind::Drops => GroupConfig { snapshot_entries: 1 << 30, ..config },
             Kind::Idle => GroupConfig {
                 sleep_after: Some(config.heartbeat),
                 commit_delay: Some(Duration::from_millis(40)),
+                batches_commits: seed.is_multiple_of(2),
                 ..config
             },
             Kind::All | Kind::Crashes | Kind::OwnCopies => config,
@@ -101,7 +102,7 @@ pub(super) fn block_on<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
 
 async fn simulate(plan: Plan) -> Outcome {
     let founders = plan.kind.founders();
-    let cluster = Cluster::new(plan.seed, NODES, plan.bug, plan.kind.config());
+    let cluster = Cluster::new(plan.seed, NODES, plan.bug, plan.kind.config(plan.seed));
     cluster.set_adaptive(plan.kind == Kind::Idle);
     if plan.kind == Kind::OwnCopies {
         cluster.keep_states();

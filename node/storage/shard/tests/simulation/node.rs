@@ -141,6 +141,7 @@ impl Node {
         let group = GroupConfig {
             heartbeat: HEARTBEAT,
             commit_delay: Some(Duration::from_millis(20)),
+            batches_commits: self.seed.wrapping_add(self.lives).is_multiple_of(2),
             election: (Duration::from_millis(60), Duration::from_millis(110)),
             keep_entries: 10,
             snapshot_deadline: Duration::from_secs(3),
