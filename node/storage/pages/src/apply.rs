@@ -58,7 +58,9 @@ impl PageStore {
             other => self.breaking(other)?,
         };
         let writes = |step: &Step<'_>| step.undo || matches!(step.decision, Decision::Write { .. });
-        if steps.iter().any(writes) {
+        // A busy writer must be detected before anything changes. A leading write does that itself.
+        let first_write = steps.iter().position(writes);
+        if first_write.is_some_and(|at| at > 0 || steps[at].undo) {
             Overlay::begin(&self.applier, &self.index, &self.images)?;
         }
         let done = self.carry_out(&steps);

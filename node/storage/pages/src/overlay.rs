@@ -39,7 +39,7 @@ impl<'a> Overlay<'a> {
         index: &'a WalIndex,
         images: &'a Images,
     ) -> Result<Overlay<'a>, PagesError> {
-        let begun = applier.execute_batch("BEGIN IMMEDIATE");
+        let begun = execute(applier, "BEGIN IMMEDIATE");
         begun.map_err(PagesError::sqlite(WHAT, ATTACHED.as_ref()))?;
         let (waiting, written) = (BTreeMap::new(), HashSet::new());
         Ok(Overlay { applier, index, images, size: index.size, waiting, written })
@@ -100,7 +100,7 @@ impl<'a> Overlay<'a> {
             );
             self.applier.execute(&sql, [i64::from(self.size) + 1]).map_err(&failed)?;
         }
-        self.applier.execute_batch("COMMIT").map_err(&failed)
+        execute(self.applier, "COMMIT").map_err(&failed)
     }
 }
 
@@ -111,6 +111,10 @@ impl Drop for Overlay<'_> {
             let _ = self.applier.execute_batch("ROLLBACK");
         }
     }
+}
+
+fn execute(connection: &Connection, sql: &str) -> rusqlite::Result<()> {
+    connection.prepare_cached(sql)?.execute([]).map(drop)
 }
 
 fn failed() -> impl Fn(rusqlite::Error) -> PagesError {
