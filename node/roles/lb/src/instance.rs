@@ -116,8 +116,11 @@ impl Instance {
             _ => old - (old - us) / 8,
         };
         self.latency_us.store(new, Relaxed);
-        self.latency_at_ms.store(now_ms, Relaxed);
-        self.available_ms.store(now_ms, Relaxed);
+        // Even a store of the same value takes the cache line from the other threads.
+        if self.latency_at_ms.load(Relaxed) != now_ms {
+            self.latency_at_ms.store(now_ms, Relaxed);
+            self.available_ms.store(now_ms, Relaxed);
+        }
     }
 
     pub fn latency_us(&self) -> u64 {

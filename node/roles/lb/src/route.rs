@@ -42,6 +42,9 @@ struct PathRoute {
 }
 
 /// One app of one table.
+///
+/// Aligned so that its fields share no cache line with the reference count of its `Arc`.
+#[repr(align(64))]
 pub(crate) struct App {
     pub name: String,
     /// Its first host name, for requests that name none.

@@ -1,6 +1,7 @@
 //! Follows a request from the moment it is sent until its response head, and decides its outcome
 //! if the client does not wait for that.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,17 +20,18 @@ use crate::upstream::Connection;
 /// A request hangs once it has taken this long, and ten times as long as usual.
 const HANG: Duration = Duration::from_secs(4);
 
-pub(crate) struct OpenRequest {
-    app: Arc<App>,
+pub(crate) struct OpenRequest<'a> {
+    /// Borrowed while the client waits, because all threads share the reference count.
+    app: Cow<'a, Arc<App>>,
     entry: Entry,
     slot: Option<Slot>,
     /// The time of an upload depends on the client, so the window ignores it.
     is_measured: bool,
 }
 
-impl OpenRequest {
+impl<'a> OpenRequest<'a> {
     pub fn new(
-        app: &Arc<App>,
+        app: &'a Arc<App>,
         route: RouteKey,
         mut slot: Option<Slot>,
         is_measured: bool,
@@ -38,7 +40,7 @@ impl OpenRequest {
         let granted = slot.as_mut().filter(|_| is_measured).and_then(|it| it.grant.entry.take());
         let sent_ms = app.lasting.queue.ms(sent_at);
         let entry = granted.unwrap_or(Entry { sent_ms, number: 0, route });
-        Self { app: Arc::clone(app), entry, slot, is_measured }
+        Self { app: Cow::Borrowed(app), entry, slot, is_measured }
     }
 
     /// Called periodically while it waits. Returns whether it hangs.
@@ -85,19 +87,27 @@ impl OpenRequest {
 
     /// Waits for the response to an abandoned request, because the instance is still working on it.
     pub fn outlive_client(
-        self,
+        mut self,
         shared: &Arc<Shared>,
         at: InFlight,
         mut connection: Box<Connection>,
         until: Instant,
     ) {
         let shared = Arc::clone(shared);
+        let request = OpenRequest {
+            app: Cow::Owned(Arc::clone(&*self.app)),
+            entry: self.entry,
+            slot: self.slot.take(),
+            is_measured: self.is_measured,
+        };
+        // The task now owns the entry in the window.
+        self.entry.number = 0;
         tokio::spawn(async move {
             while Instant::now() < until {
                 match timeout(Duration::from_secs(1), connection.stream.read(&mut [0; 1])).await {
                     Ok(Ok(1)) => {
                         shared.report_response(&at.instance, Instant::now());
-                        return self.respond(false, Instant::now());
+                        return request.respond(false, Instant::now());
                     }
                     Ok(_) => return,
                     Err(_) => shared.report_waiting(&at.instance),
@@ -107,7 +117,7 @@ impl OpenRequest {
     }
 }
 
-impl Drop for OpenRequest {
+impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         if self.entry.number != 0 {
             self.app.lasting.queue.edit(|admission, _| admission.window.remove(self.entry));
