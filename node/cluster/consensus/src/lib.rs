@@ -59,7 +59,7 @@ pub use entry::{EntryError, check_entry};
 pub use error::{ChangeError, OpenError, ProposeError, ReadError, Refusal};
 pub use group::{Applied, Group};
 pub use lease::LeaseConfig;
-pub use mesh::{MeshNetwork, SNAPSHOT_STREAM};
+pub use mesh::{MeshNetwork, QUERY_STREAM, SNAPSHOT_STREAM};
 pub use message::{MAX_REQUEST, MessageError, check_request};
 pub use network::{ByteStream, Network, NetworkError};
 pub use reversion::Divergence;

@@ -49,6 +49,16 @@ pub trait Network: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>>;
 
+    /// Like [`Network::call`], for a short request that may be repeated or overtake others.
+    fn query(
+        &self,
+        to: NodeId,
+        body: Bytes,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, NetworkError>> {
+        self.call(to, body, deadline)
+    }
+
     /// Like [`Network::call`], for a message that needs no response and may be lost.
     fn post(&self, to: NodeId, body: Bytes) {
         tokio::spawn(self.call(to, body, Duration::from_secs(1)));

@@ -173,7 +173,11 @@ impl Peers {
         };
         let (kind, traffic) = (Kind::of(&request), Arc::clone(&self.traffic));
         traffic.count(kind);
-        let answer = self.network.call(to, self.encode(request, entries, stamp), deadline);
+        let answer = if matches!(request, Request::LastCommit { .. }) {
+            self.network.query(to, self.encode(request, &[], stamp), deadline)
+        } else {
+            self.network.call(to, self.encode(request, entries, stamp), deadline)
+        };
         async move {
             let bytes: Bytes = answer.await.map_err(|error| rpc_error(&error))?;
             traffic.count(kind);

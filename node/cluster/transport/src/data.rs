@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 pub(crate) use dial::{Routes, keep_spare, open};
 pub(crate) use steering::{bind_sockets, requested_window};
 pub(crate) use threads::Threads;
-pub use threads::run_data_thread;
+pub use threads::{is_data_thread, run_data_thread};
 pub use traffic::Traffic;
 pub(crate) use traffic::{Budgets, Class, Lease, Window};
 

@@ -34,7 +34,7 @@ mod tls;
 mod token;
 
 pub use authority::CertificateAuthority;
-pub use data::{OVER_LIMIT, Traffic, run_data_thread};
+pub use data::{OVER_LIMIT, Traffic, is_data_thread, run_data_thread};
 pub use error::{CallError, CallRefusal, IdentityError, JoinError, MeshError};
 pub use frame::{
     Frame, FrameError, MAX_STREAM_HEADER, parse_frame, parse_frames, put_frame, take_frame,

@@ -23,6 +23,8 @@ use crate::state::{Pin, PublicAddress, RoleRecord, Scheduling, State, citus, rol
 pub const BLOCK_FORMAT: u32 = 18;
 /// The format from which primaries hold read leases, and reads are current by default.
 pub const CURRENT_READS_FORMAT: u32 = 19;
+/// The format from which nodes serve read barriers on data streams.
+pub const QUERY_STREAMS_FORMAT: u32 = 20;
 
 /// What cannot be done yet, with who is waited for.
 pub fn not_yet(what: &str, waited_for: &[String]) -> Failure {

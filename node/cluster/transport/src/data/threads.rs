@@ -17,6 +17,8 @@ use crate::mesh::Inner;
 
 /// The time for sending the packets that close a thread's connections.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(5);
+/// As for the threads of roles, whose short requests run where they arrive.
+const STACK_BYTES: usize = 8 << 20;
 
 struct DataThread {
     index: usize,
@@ -41,6 +43,11 @@ pub async fn run_data_thread<T>(index: usize, work: impl Future<Output = T>) -> 
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
     }
     result
+}
+
+/// Whether this thread drives its own data connections, unlike the core runtime.
+pub fn is_data_thread() -> bool {
+    CURRENT.with_borrow(Option::is_some)
 }
 
 /// The runtime of this thread, if it is a data thread.
@@ -87,7 +94,7 @@ impl Threads {
             runtimes.push(runtime.handle().clone());
             let mut stop = started.stop.subscribe();
             let thread = std::thread::Builder::new().name(format!("rung-mesh-{index}"));
-            started.threads.push(thread.spawn(move || {
+            started.threads.push(thread.stack_size(STACK_BYTES).spawn(move || {
                 let _ = runtime.block_on(run_data_thread(index, stop.changed()));
                 runtime.shutdown_background();
             })?);

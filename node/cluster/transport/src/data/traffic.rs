@@ -30,6 +30,8 @@ impl Traffic {
     pub const REPLICATION: Self = Self::new(Class::Replication, Tenant::NODE);
     /// A transfer of the cluster's own, such as a snapshot or a release.
     pub const TRANSFER: Self = Self::new(Class::Bulk, Tenant::NODE);
+    /// A short request that a client's session waits for. It shares the sessions' connection.
+    pub const QUERY: Self = Self::new(Class::Sessions, Tenant::NODE);
 
     pub(crate) const fn new(class: Class, tenant: Tenant) -> Self {
         Self { class, tenant, is_long_lived: false }
