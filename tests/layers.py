@@ -30,7 +30,7 @@ CONTROL_PLANE = ROOT / "node/cluster/control-plane/src"
 MODULES = ["state", "apply", "queries", "decisions", "plans", "reconcile"]
 POSTGRES = ROOT / "node/roles/db/postgres/src"
 # The same for PostgreSQL. The crate's root defines the first two names.
-POSTGRES_PARTS = ["Problem", "SUPERUSER", "server", "failover", "backup", "citus", "proxy"]
+POSTGRES_PARTS = ["Problem", "SUPERUSER", "server", "failover", "backup", "citus"]
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
 )

@@ -156,6 +156,15 @@ impl SqlError {
         )
     }
 
+    pub fn outcome_unknown() -> Self {
+        Self::new(
+            SqlState::OUTCOME_UNKNOWN,
+            "the outcome is unknown: the primary of the database was lost before it responded; the \
+         request may have committed or may still commit",
+        )
+        .hint("check whether it committed before you retry")
+    }
+
     pub fn new(state: SqlState, message: impl Into<String>) -> Self {
         Self {
             state,

@@ -18,7 +18,6 @@ mod catalog;
 mod catalog_store;
 mod collations;
 mod context;
-mod error;
 mod executor;
 mod functions;
 pub mod mirror;
@@ -46,11 +45,11 @@ pub use catalog::{
 };
 pub use catalog_store::{install, load_catalog, load_version};
 pub use context::{Context, Effects, SharedContext};
-pub use error::{SqlError, SqlState};
 pub use executor::{CopyIn, CopyRow, CopySplit, Executor, Written};
-pub use parse::{kept_for, parse};
+pub use parse::parse;
 pub use pg_type::PgType;
 pub use result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
+pub use rung_sql_common::{SqlError, SqlState};
 pub use script::ScriptError;
 pub use statement::{
     AdvisoryUse, Control, CopyCommand, CopyDirection, CopyFormat, CopyHeader, CopySource, Discard,

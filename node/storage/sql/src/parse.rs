@@ -8,7 +8,6 @@ mod commands;
 mod copy;
 mod explain;
 mod extras;
-mod hints;
 mod kind;
 mod limits;
 mod literals;
@@ -29,7 +28,6 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use crate::statement::{Body, Kind, Statement};
 use crate::{SqlError, SqlState};
 pub(crate) use extras::{Arbiter, Extras};
-pub use hints::kept_for;
 pub(crate) use literals::place;
 pub(crate) use references::{offset_of, relation_literals};
 use tokens::{Positions, Tokens};
@@ -76,7 +74,7 @@ fn parse_text(text: &str) -> Result<Vec<Statement>, SqlError> {
                 finish(&mut statements, &mut current, keeps.take(), text, &positions)?;
             }
             Token::EOF => {}
-            Token::Whitespace(space) => keeps = hints::keep_for(space).or(keeps),
+            Token::Whitespace(space) => keeps = rung_sql_common::keep_for(space).or(keeps),
             _ => current.push(token),
         }
     }
@@ -227,4 +225,41 @@ fn tokens_of(text: &str, positions: &Positions<'_>) -> Result<Vec<TokenWithSpan>
         failure.position = positions.character(error.location);
         failure
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_comment_says_how_long_an_answer_may_be_kept() {
+        let seconds = |text: &str| {
+            let statements = crate::parse(text).unwrap();
+            statements.iter().map(|it| it.keep_for().map(|time| time.as_secs_f64())).collect()
+        };
+        let one = |text: &str| -> Option<f64> {
+            let all: Vec<Option<f64>> = seconds(text);
+            all[0]
+        };
+        assert_eq!(one("/* cache 60s */ SELECT 1"), Some(60.0));
+        assert_eq!(one("  /*cache 250ms*/\nSELECT 1;"), Some(0.25));
+        assert_eq!(one("SELECT 1 /* CACHE 5m */ ;"), Some(300.0));
+        assert_eq!(one("SELECT /* cache 1h */ 1 -- cache 2h"), Some(7200.0));
+        assert_eq!(one("/* cache 99h */ /* app */ SELECT 1"), Some(86400.0));
+        let any = "/* cache 2s */ SELECT x FROM t, LATERAL f(t.*) WHERE a @@ '-- cache 1s'";
+        assert_eq!(rung_sql_common::kept_for(any), Some(std::time::Duration::from_secs(2)));
+        assert_eq!(rung_sql_common::kept_for("SELECT 1 /* app */"), None);
+        let several: Vec<Option<f64>> = seconds("/* cache 1s */ SELECT 1; SELECT 2");
+        assert_eq!(several, [Some(1.0), None]);
+        for other in [
+            "SELECT 1",
+            "/* cache miss */ SELECT 1",
+            "/* cache 60 */ SELECT 1",
+            "/* cache 60s please */ SELECT 1",
+            "/* cached 60s */ SELECT 1",
+            "SELECT '/* cache 60s */'",
+            "/* cache 99999999999999999999s */ SELECT 1",
+            "/* cache 9999999999999999999h */ SELECT 1",
+        ] {
+            assert_eq!(one(other), None, "{other}");
+        }
+    }
 }

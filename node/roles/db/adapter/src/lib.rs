@@ -49,8 +49,11 @@ pub const LOGS: LogTargets = (
     Role::Db,
     &[
         "rung_db",
+        "rung_db_embedded",
         "rung_db_role",
+        "rung_db_wire",
         "rung_postgres",
+        "rung_postgres_proxy",
         "rung_postgres_replicas",
         "rung_storage",
         "rung_shard",
@@ -129,7 +132,7 @@ impl PostgresUsage for DbRole {
     }
 
     fn busy_databases(&self) -> Vec<String> {
-        self.port.server().map(|server| server.busy_databases()).unwrap_or_default()
+        self.port.server().map(|server| server.proxy.busy_databases()).unwrap_or_default()
     }
 }
 
@@ -197,7 +200,7 @@ impl NodeRole for DbRole {
         let Some(server) = self.port.server() else { return Vec::new() };
         let refused = server.statistics().counters().connections_refused;
         let max = port::max_connections(&self.host.limits);
-        let mut all = vec![store_usage("db-connections", server.connections(), max, refused)];
+        let mut all = vec![store_usage("db-connections", server.port.connections(), max, refused)];
         let state = self.host.control.state();
         all.extend(pooling::usage(&state, &server));
         let sessions = pooling::autoscaled_sessions(&state, &server);

@@ -7,7 +7,7 @@ use rung_db::Server;
 pub fn clients(server: &Server, out: &mut String) {
     let done = server.statistics().counters();
     gauge(out, "rung_db_connections", "Database client connections.")
-        .count(&[], server.connections() as u64);
+        .count(&[], server.port.connections() as u64);
     counter(out, "rung_db_connections_total", "Database client connections.")
         .count(&[("outcome", "accepted")], done.connections)
         .count(&[("outcome", "refused")], done.connections_refused)
@@ -25,7 +25,7 @@ pub fn clients(server: &Server, out: &mut String) {
         .count(&[("level", "linearizable")], done.reads_linearizable)
         .count(&[("level", "primary")], done.reads_primary)
         .count(&[("level", "kept")], done.reads_kept);
-    let databases = server.postgres_statements();
+    let databases = server.proxy.postgres_statements();
     let names = ["rung_db_postgres_reads_total", "rung_db_postgres_writes_total"];
     for (index, name) in names.into_iter().enumerate() {
         let mut family = counter(out, name, "Statements that PostgreSQL completed for clients.");
@@ -43,7 +43,7 @@ pub fn clients(server: &Server, out: &mut String) {
     counter(out, "rung_db_waited_total", "Statements that had to wait for a primary.")
         .count(&[], done.waited_for_primary);
     gauge(out, "rung_db_spooled_bytes", "Size of the results spooled to disk.")
-        .count(&[], server.spooled());
+        .count(&[], server.port.spool.used());
     gauge(out, "rung_db_kept_bytes", "Size of the cached query results.")
-        .count(&[], server.kept() as u64);
+        .count(&[], (server.embedded.kept.bytes() + server.proxy.spared.bytes()) as u64);
 }

@@ -4,6 +4,7 @@ mod actor;
 mod budget;
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 
 use rung_api::soft::{LimitStatus, SessionUse};
 use rung_api::{Finding, Severity};
@@ -38,10 +39,10 @@ pub fn sizes(state: &State) -> HashMap<String, usize> {
 /// The use of `max_connections` by the database that is closest to it.
 pub fn usage(state: &State, server: &Server) -> Option<Usage> {
     let databases = state.sql_databases().filter(|it| it.kind == StoreKind::Postgres);
-    let all = databases.map(|it| (server.postgres_sessions(&it.name), max_connections(it)));
+    let all = databases.map(|it| (server.proxy.postgres_sessions(&it.name), max_connections(it)));
     let (used, max) = all.max_by_key(|(used, max)| used * 1000 / max)?;
     let usage = Usage::new(LimitStatus::POSTGRES, "max_connections", used as u64, max as u64);
-    Some(Usage { refused: server.postgres_sessions_refused(), ..usage })
+    Some(Usage { refused: server.proxy.sessions_refused.load(Ordering::Relaxed), ..usage })
 }
 
 /// The sessions of the apps that would open more of them with each added instance.
@@ -49,7 +50,7 @@ pub fn autoscaled_sessions(state: &State, server: &Server) -> Vec<SessionUse> {
     let sessions = |database: &DatabaseRecord| {
         let app = state.apps.get(&database.name).filter(|app| app.scale(None).is_some())?;
         let (used, max) =
-            (server.postgres_sessions(&app.name) as u32, max_connections(database) as u32);
+            (server.proxy.postgres_sessions(&app.name) as u32, max_connections(database) as u32);
         let is_unpooled = app.manifest()?.db?.pool.is_none();
         (is_unpooled && used > 0).then(|| SessionUse { database: app.name.clone(), used, max })
     };
@@ -59,7 +60,7 @@ pub fn autoscaled_sessions(state: &State, server: &Server) -> Vec<SessionUse> {
 /// This node's pinned clients. They are a warning once they fill the share that is left for them.
 pub fn pinned(node: &str, state: &State, server: &Server) -> Vec<Finding> {
     let describe = |database: &DatabaseRecord| {
-        let (name, pins) = (&database.name, server.pinned_clients(&database.name));
+        let (name, pins) = (&database.name, server.proxy.pinned_clients(&database.name));
         let total = pins.iter().map(|(_, count)| *count).reduce(|all, more| all + more)?;
         let is_many = total * 4 * state.nodes.len().min(3) >= max_connections(database);
         let reasons = Vec::from_iter(pins.iter().map(|(why, count)| format!("{count} with {why}")));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
-use rung_db::{Limits, ScramVerifier, Server, ServerConfig, ServerError, UserRecord};
+use rung_db::{Engines, Limits, ScramVerifier, Server, ServerConfig, ServerError, UserRecord};
 use rung_host::limits::NodeLimits;
 use rung_host::open_files;
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL};
@@ -93,10 +93,8 @@ impl SqlPort {
             node: role.host.id,
             node_name: role.host.name().to_owned(),
             dc: role.host.dc().to_owned(),
-            directory: role.storage.directory(StoreKind::Database),
             mesh: Some(role.host.mesh.clone()),
             stream_kind: STREAM_SQL,
-            postgres: role.postgres.places(),
             postgres_streams: STREAM_POSTGRES,
             spool: role.host.data.join(SPOOL),
             limits: Limits {
@@ -106,7 +104,9 @@ impl SqlPort {
             },
         };
         let state = role.host.control.state();
-        match Server::start(config, |server| configure(server, &state)).map(Arc::new) {
+        let directory = role.storage.directory(StoreKind::Database);
+        let engines = Engines::new(config, directory, role.postgres.places());
+        match Server::start(engines, &|server| configure(server, &state)).map(Arc::new) {
             Ok(server) => {
                 role.port.keep(Some(Arc::clone(&server)));
                 self.certificate = Some(cx.child(certificate::spec(role, &server)));
@@ -124,7 +124,7 @@ impl SqlPort {
 
 fn configure(server: &Server, state: &State) {
     server.speak(state.format);
-    server.set_pool_sizes(crate::pooling::sizes(state));
+    server.proxy.set_pool_sizes(crate::pooling::sizes(state));
     server.set_users(users(state));
 }
 

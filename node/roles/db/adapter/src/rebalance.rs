@@ -166,7 +166,8 @@ impl Rebalancer {
         let current = Arc::downgrade(&server);
         if self.keeper.as_ref().is_none_or(|(known, _)| !known.ptr_eq(&current)) {
             let shard = u16::try_from(self.id.1).unwrap_or(u16::MAX);
-            self.keeper = Some((current, ShardKeeper::new(&server, &self.id.0, shard)));
+            self.keeper =
+                Some((current, ShardKeeper::new(server.embedded.clone(), &self.id.0, shard)));
             self.balanced = None;
         }
     }

@@ -58,7 +58,7 @@ fn operator(role: &DbRole, database: &str) -> Result<Operator, Failure> {
     let server = role.port.server().ok_or_else(|| {
         Failure::new(Code::Unreachable, "the SQL server is not running on this node")
     })?;
-    Operator::new(&server, database).map_err(failure)
+    Operator::new(server.embedded.clone(), database).map_err(failure)
 }
 
 fn told((table, spread): (String, Option<Spread>)) -> TableSpreadRequest {

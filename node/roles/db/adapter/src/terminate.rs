@@ -77,6 +77,6 @@ async fn on_node(role: &DbRole, node: NodeId, session: &SqlSession) -> bool {
         session.node == role.host.name()
             && Box::pin(statements::terminate(&role.postgres, session)).await
     } else {
-        role.port.server().is_some_and(|it| it.terminate(&session.database, session.pid))
+        role.port.server().is_some_and(|it| it.port.terminate(&session.database, session.pid))
     }
 }

@@ -33,7 +33,8 @@ pub async fn here(role: &DbRole, most: usize) -> DatabaseTop {
     if let Some(server) =
         role.port.server().filter(|_| role.host.control.state().format >= SqlSession::FORMAT)
     {
-        (top.sessions, top.past_blockers) = (server.sessions(), server.past_blockers());
+        let activity = &server.embedded.activity;
+        (top.sessions, top.past_blockers) = (activity.sessions(), activity.past_blockers());
         top.sessions.extend(Box::pin(statements::sessions(&role.postgres)).await);
     }
     top
@@ -52,7 +53,7 @@ fn counted(role: &DbRole, most: usize) -> DatabaseTop {
     DatabaseTop {
         nodes: vec![SqlNode {
             node: name(),
-            connections: server.connections() as u64,
+            connections: server.port.connections() as u64,
             writes: counters.writes,
             reads_primary: counters.reads_primary,
             reads_replica: counters.reads_any
@@ -91,14 +92,14 @@ fn counted(role: &DbRole, most: usize) -> DatabaseTop {
             })
             .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
-        replica_reads: server.replica_reads(role.host.name()),
+        replica_reads: server.proxy.replica_reads(role.host.name()),
         ..DatabaseTop::default()
     }
 }
 
 /// The keys of a database whose statements take most time on this node.
 fn hot(server: &Server, database: &DatabaseRecord) -> Option<HotKeys> {
-    let (keys, spent_ms) = server.heat().of(&database.name, MOST);
+    let (keys, spent_ms) = server.embedded.heat.of(&database.name, MOST);
     let told = |it: rung_db::HotKey| HotKey { table: it.table, key: it.key, spent_ms: it.spent_ms };
     let keys: Vec<HotKey> = keys.into_iter().map(told).collect();
     (!keys.is_empty()).then(|| HotKeys { database: database.name.clone(), spent_ms, keys })

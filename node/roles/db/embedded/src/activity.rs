@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use rung_api::SqlSession;
+use rung_db_wire::statistics::{lock, normal_form};
 use rung_shard::WriterHold;
 
 use crate::backend::{Call, Open, Operation};
-use crate::statistics::{lock, normal_form};
 
 /// A shorter hold of the write lock is not reported.
 const MIN_HOLD: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const MIN_HOLD: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-pub(crate) struct Activity {
+pub struct Activity {
     node: String,
     sessions: Mutex<Vec<Weak<Session>>>,
     sampled: Mutex<Option<Instant>>,
@@ -57,7 +57,7 @@ impl Activity {
         Arc::new(Self { node: node.to_owned(), sessions, sampled, past_blockers })
     }
 
-    pub fn register(self: &Arc<Self>, shard: &str) -> Arc<Session> {
+    pub(crate) fn register(self: &Arc<Self>, shard: &str) -> Arc<Session> {
         let (activity, shard) = (Arc::clone(self), shard.to_owned());
         let session = Arc::new(Session { activity, shard, transaction: Mutex::default() });
         let mut sessions = lock(&self.sessions);

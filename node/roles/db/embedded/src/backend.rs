@@ -7,15 +7,15 @@ mod local;
 mod route;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use rung_shard::{Cancel, Token, Writes};
 use rung_sql::advisory::SessionLocks;
-use rung_sql::{Complete, Context, Description, Formats, Parameters, PgType, Statement};
+use rung_sql::{Complete, Context, Description, Formats, Parameters, PgType, SqlError, Statement};
 use tokio::sync::watch;
 
-pub use failure::{Failure, locks_lost, outcome_unknown};
+pub use failure::{Failure, locks_lost};
 pub(crate) use local::LocalSession;
 pub use route::Backend;
 
@@ -182,35 +182,24 @@ impl Bounds {
     }
 }
 
-/// Ends what a session is doing, from anywhere. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Cancellation(Arc<watch::Sender<u64>>);
-
-impl Default for Cancellation {
-    fn default() -> Self {
-        Self(Arc::new(watch::Sender::new(0)))
-    }
+/// A statement of Rung's own, without parameters.
+pub(crate) fn internal_call(text: &str, context: &Context) -> Result<Arc<Call>, SqlError> {
+    let (types, parameters, formats) = Default::default();
+    let context = Context { is_internal: true, ..context.clone() };
+    let statement = rung_sql::parse(text)?.remove(0);
+    Ok(Arc::new(Call { statement, types, parameters, formats, context }))
 }
 
-impl Cancellation {
-    /// Set in the count once the connection must close.
-    const TERMINATED: u64 = 1 << 63;
+/// The database that something of that name is, or is a shard of.
+pub(crate) fn database_of(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(database, _)| database)
+}
 
-    /// Cancels the running statement, and closes the connection after it.
-    pub fn terminate(&self) {
-        self.0.send_modify(|count| *count |= Self::TERMINATED);
-    }
+/// Seconds between 1970-01-01 and 2000-01-01.
+const EPOCH_2000: i64 = 946_684_800;
 
-    pub fn is_termination(count: u64) -> bool {
-        count >= Self::TERMINATED
-    }
-
-    pub fn cancel(&self) {
-        self.0.send_modify(|count| *count += 1);
-    }
-
-    /// Requests that come from now on are seen by the receiver.
-    pub fn listen(&self) -> watch::Receiver<u64> {
-        self.0.subscribe()
-    }
+/// Microseconds since 2000-01-01 UTC.
+pub(crate) fn micros_since_2000() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    since.as_micros() as i64 - EPOCH_2000 * 1_000_000
 }

@@ -5,63 +5,29 @@
 //! later. The time in the comment bounds what no table tells, such as `now()`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
-use lru::LruCache;
-use ring::digest::{Context, SHA256};
+use rung_db_wire::Key;
 use rung_shard::{Token, Writes};
 
 use crate::backend::{Answer, Call};
 use crate::rows::Rows;
 use crate::users::later;
 
-/// What an answer takes besides its rows.
-const OVERHEAD: usize = 512;
-
-/// A statement with all that its answer depends on but the data.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Key([u8; 32]);
-
-impl Key {
-    /// For a request that is known by its bytes alone.
-    pub fn of_parts(parts: &[&[u8]]) -> Self {
-        let mut hash = Context::new(&SHA256);
-        for part in parts {
-            hash.update(&(part.len() as u64).to_be_bytes());
-            hash.update(part);
-        }
-        let mut key = [0; 32];
-        key.copy_from_slice(hash.finish().as_ref());
-        Self(key)
+/// The cache key of a statement with its parameters and settings.
+pub fn key_of(call: &Call) -> Key {
+    let (context, text) = (&call.context, call.statement.text());
+    let types = format!("{:?}{:?}{:?}", call.types, call.formats, call.parameters.formats);
+    let mut parts = Vec::from([&*context.database, &context.user, text, &types].map(str::as_bytes));
+    for value in &call.parameters.values {
+        // The second part distinguishes NULL from an empty value.
+        parts.extend(value.as_deref().map_or([&[][..], &[0]], |value| [value, &[1]]));
     }
-
-    pub fn of(call: &Call) -> Self {
-        let mut hash = Context::new(&SHA256);
-        let mut add = |part: &[u8]| {
-            hash.update(&(part.len() as u64).to_be_bytes());
-            hash.update(part);
-        };
-        let context = &call.context;
-        add(context.database.as_bytes());
-        add(context.user.as_bytes());
-        add(call.statement.text().as_bytes());
-        add(format!("{:?}{:?}{:?}", call.types, call.formats, call.parameters.formats).as_bytes());
-        for value in &call.parameters.values {
-            // None has another length than any value.
-            add(value.as_deref().unwrap_or_default());
-            add(&[u8::from(value.is_some())]);
-        }
-        // Connections of one program have names of their own.
-        let settings = context.settings.iter().filter(|(name, _)| *name != "application_name");
-        for (name, value) in settings {
-            add(name.as_bytes());
-            add(value.as_bytes());
-        }
-        let mut key = [0; 32];
-        key.copy_from_slice(hash.finish().as_ref());
-        Self(key)
-    }
+    // Connections of one program have names of their own.
+    let settings = context.settings.iter().filter(|(name, _)| *name != "application_name");
+    parts.extend(settings.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]));
+    Key::of_parts(&parts)
 }
 
 /// An answer that was kept.
@@ -142,73 +108,6 @@ pub struct Latest {
     pub failed: Option<Instant>,
 }
 
-/// Answers that a node keeps, of either engine.
-pub(crate) struct Answers<T> {
-    most: usize,
-    all: Mutex<All<T>>,
-}
-
-struct All<T> {
-    kept: LruCache<Key, Entry<T>>,
-    bytes: usize,
-    /// Queries that are being executed to be kept: others wait for them.
-    turns: HashMap<Key, Arc<tokio::sync::Mutex<()>>>,
-}
-
-struct Entry<T> {
-    answer: Arc<T>,
-    since: Instant,
-    size: usize,
-}
-
-impl<T> Answers<T> {
-    /// Keeps answers of so many bytes together.
-    pub fn new(most: usize) -> Self {
-        let all = All { kept: LruCache::unbounded(), bytes: 0, turns: HashMap::new() };
-        Self { most, all: Mutex::new(all) }
-    }
-
-    fn all(&self) -> MutexGuard<'_, All<T>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The answer, if it was kept for no longer than it may be.
-    pub fn get(&self, key: &Key, time: Duration) -> Option<Arc<T>> {
-        let mut all = self.all();
-        let kept = all.kept.get(key).filter(|kept| kept.since.elapsed() < time);
-        kept.map(|kept| Arc::clone(&kept.answer))
-    }
-
-    /// Keeps an answer that was asked for at that time, and takes so many bytes.
-    pub fn put(&self, key: Key, answer: T, since: Instant, size: usize) {
-        let (mut all, size) = (self.all(), size + OVERHEAD);
-        all.bytes += size;
-        let entry = Entry { answer: Arc::new(answer), since, size };
-        if let Some(before) = all.kept.put(key, entry) {
-            all.bytes -= before.size;
-        }
-        while all.bytes > self.most
-            && let Some((_, oldest)) = all.kept.pop_lru()
-        {
-            all.bytes -= oldest.size;
-        }
-    }
-
-    /// Who has the lock executes the query.
-    pub fn turn(&self, key: Key) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.all();
-        if all.turns.len() >= 1024 {
-            all.turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        }
-        all.turns.entry(key).or_default().clone()
-    }
-
-    /// Bytes that are kept.
-    pub fn bytes(&self) -> usize {
-        self.all().bytes
-    }
-}
-
 /// What is known of databases.
 #[derive(Default)]
 pub(crate) struct AllNews(Mutex<HashMap<String, Place>>);
@@ -227,11 +126,11 @@ impl AllNews {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::time::Duration;
 
     use rung_proto::Generation;
 
     use super::*;
-    use crate::rows::Spool;
 
     fn at(epoch: u64, sequence: u64) -> Token {
         Token { generation: Generation(1), shard: 0, epoch, sequence }
@@ -246,36 +145,5 @@ mod tests {
         assert!(!news.reaches(asked + Duration::from_millis(1), None));
         assert!(!news.reaches(asked, Some(at(2, 11))));
         assert!(!news.reaches(asked, Some(at(3, 4))));
-    }
-
-    #[test]
-    fn the_oldest_answers_make_room() {
-        let spool = Spool::new(std::env::temp_dir(), 1 << 20, 1 << 20);
-        let kept = || {
-            let mut rows = Rows::new(&spool);
-            let _ = rows.push(b'D', &[&[7; 1000]]);
-            Kept {
-                tag: "SELECT 1".to_owned(),
-                rows,
-                count: 1,
-                tables: Arc::new([]),
-                read_at: at(1, 1),
-            }
-        };
-        let answers = Answers::new(10_000);
-        let put = |number, kept: Kept| {
-            let size = kept.size();
-            answers.put(Key([number; 32]), kept, Instant::now(), size);
-        };
-        for number in 0..20 {
-            put(number, kept());
-            put(number, kept());
-            // The first one is asked for all the time.
-            assert!(answers.get(&Key([0; 32]), Duration::MAX).is_some());
-        }
-        assert!(answers.bytes() <= 10_000 && answers.bytes() > 5_000);
-        assert!(answers.get(&Key([1; 32]), Duration::MAX).is_none());
-        assert!(answers.get(&Key([19; 32]), Duration::MAX).is_some());
-        assert!(answers.get(&Key([19; 32]), Duration::ZERO).is_none());
     }
 }

@@ -13,21 +13,22 @@ mod serve;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_db_wire::ServerConfig;
 use rung_proto::NodeId;
 use rung_shard::Directory;
-use rung_sql::SqlState;
 use rung_sql::advisory::LockLife;
+use rung_sql::{SqlError, SqlState};
 use rung_transport::{CallError, Traffic};
 use tokio::sync::watch;
 
 use answers::AnswerForm;
 use forms::{CallForms, Header, Purpose, Request};
 use frames::{FrameError, Frames, Kind};
-pub(crate) use serve::serve;
+pub use serve::serve;
 
-use crate::backend::{Answer, Bounds, Failure, Operation, outcome_unknown};
+use crate::backend::{Answer, Bounds, Failure, Operation};
 use crate::rows::Rows;
-use crate::server::{ServerConfig, Shared};
+use crate::shared::Shared;
 
 /// What reads bytes of other nodes, for the fuzzer: none of them may make it panic,
 /// pieces do not matter, and what is read is written and read again the same.
@@ -179,7 +180,7 @@ impl Link {
                 }
                 opened.map_err(|error| error.to_string())
             }
-            why = gone(self.shared.config.directory.clone(), &self.database, self.node) => {
+            why = gone(self.shared.directory.clone(), &self.database, self.node) => {
                 Err(why.to_owned())
             }
         };
@@ -231,7 +232,7 @@ impl Link {
         // A result that is too large here is read to its end, so that the stream
         // can go on being used.
         let mut too_large = None;
-        let (directory, node) = (self.shared.config.directory.clone(), self.node);
+        let (directory, node) = (self.shared.directory.clone(), self.node);
         let gone = async {
             let why = gone(directory, &self.database, node).await;
             tokio::time::sleep(FORMER_PRIMARY).await;
@@ -323,11 +324,11 @@ async fn gone(
 }
 
 fn unknown() -> Failure {
-    Failure::Unknown(Box::new(outcome_unknown()))
+    Failure::Unknown(Box::new(SqlError::outcome_unknown()))
 }
 
 /// Tells another node of a cancel request that is for one of its clients.
-pub(crate) async fn forward_cancel(config: &ServerConfig, node: NodeId, process: i32, secret: i32) {
+pub async fn forward_cancel(config: &ServerConfig, node: NodeId, process: i32, secret: i32) {
     let Some(mesh) = &config.mesh else {
         return;
     };

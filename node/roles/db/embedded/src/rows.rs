@@ -5,58 +5,15 @@
 //! position that it was read at is settled. Small results stay in memory, the
 //! rest goes to a file that has no name; both are bounded.
 
-use std::fs::File;
 use std::hash::Hasher;
-use std::io::{self, Write};
 use std::ops::ControlFlow;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use rung_db_wire::{Spool, SpoolBuffer};
 use rung_sql::{ResultColumn, RowSink, SqlError, SqlState};
 
-/// Bytes of one result that stay in memory.
-const IN_MEMORY: usize = 256 * 1024;
-/// What is written to the file at once.
-const WRITE: usize = 256 * 1024;
 /// What is hashed at once.
 const HASHED: usize = 16 * 1024;
-
-/// Where results that do not fit into memory go, and how much of them there may be.
-#[derive(Debug)]
-pub struct Spool {
-    pub directory: PathBuf,
-    /// Bytes of one result.
-    pub per_result: u64,
-    /// Bytes of all results of this node together.
-    pub total: u64,
-    used: AtomicU64,
-}
-
-impl Spool {
-    pub fn new(directory: PathBuf, per_result: u64, total: u64) -> Arc<Self> {
-        Arc::new(Self { directory, per_result, total, used: AtomicU64::new(0) })
-    }
-
-    /// Bytes in files now.
-    pub fn used(&self) -> u64 {
-        self.used.load(Ordering::Relaxed)
-    }
-}
-
-#[derive(Debug)]
-struct SpoolFile {
-    file: File,
-    length: u64,
-    spool: Arc<Spool>,
-}
-
-impl Drop for SpoolFile {
-    fn drop(&mut self) {
-        self.spool.used.fetch_sub(self.length, Ordering::Relaxed);
-    }
-}
 
 /// Messages of the protocol, one after another: DataRow or CopyData.
 #[derive(Debug)]
@@ -65,11 +22,8 @@ pub struct Rows {
     pub columns: Vec<ResultColumn>,
     /// Whether the statement gives rows at all; it may give rows without columns.
     pub has_columns: bool,
-    /// What is not in the file, which comes before it.
-    memory: Vec<u8>,
-    file: Option<SpoolFile>,
+    buffer: SpoolBuffer,
     count: u64,
-    spool: Arc<Spool>,
     /// Rows are CopyData messages, not DataRow ones.
     pub is_copy: bool,
     /// Ends collecting where a file would be needed, which takes time.
@@ -85,10 +39,8 @@ impl Rows {
         Self {
             columns: Vec::new(),
             has_columns: false,
-            memory: Vec::new(),
-            file: None,
+            buffer: SpoolBuffer::new(spool),
             count: 0,
-            spool: spool.clone(),
             is_copy: false,
             in_memory_only: false,
             has_overflowed: false,
@@ -125,24 +77,25 @@ impl Rows {
 
     /// Bytes of all messages.
     pub fn length(&self) -> u64 {
-        self.memory.len() as u64 + self.file.as_ref().map_or(0, |file| file.length)
+        self.buffer.length()
     }
 
     /// The messages as memory, if none of them is in a file.
     pub fn in_memory(&self) -> Option<&[u8]> {
-        self.file.is_none().then_some(&self.memory)
+        self.buffer.in_memory()
     }
 
     /// The same rows again, if all of them are in memory.
     pub fn copied(&self) -> Option<Rows> {
-        let memory = self.in_memory()?.to_vec();
+        let mut buffer = SpoolBuffer::new(&self.buffer.spool);
+        buffer.memory = self.in_memory()?.to_vec();
         Some(Rows {
             columns: self.columns.clone(),
             has_columns: self.has_columns,
-            memory,
+            buffer,
             count: self.count,
             is_copy: self.is_copy,
-            ..Rows::new(&self.spool)
+            ..Rows::new(&self.buffer.spool)
         })
     }
 
@@ -161,30 +114,29 @@ impl Rows {
     /// A bound was reached or the disk failed.
     pub fn append(&mut self, messages: &[u8], count: u64) -> Result<(), SqlError> {
         self.count += count;
-        self.memory.extend_from_slice(messages);
-        self.spill_if_full()
+        self.buffer.append(messages)
     }
 
     /// Adds a message with that body.
     pub fn push(&mut self, kind: u8, body: &[&[u8]]) -> ControlFlow<()> {
         let length = 4 + body.iter().map(|part| part.len()).sum::<usize>();
         let Ok(announced) = i32::try_from(length) else {
-            self.failed = Some(too_large("a row", i32::MAX as u64));
+            self.failed = Some(Spool::too_large("a row", i32::MAX as u64));
             return ControlFlow::Break(());
         };
-        self.memory.reserve(length + 1);
-        self.memory.push(kind);
-        self.memory.extend_from_slice(&announced.to_be_bytes());
-        body.iter().for_each(|part| self.memory.extend_from_slice(part));
+        self.buffer.memory.reserve(length + 1);
+        self.buffer.memory.push(kind);
+        self.buffer.memory.extend_from_slice(&announced.to_be_bytes());
+        body.iter().for_each(|part| self.buffer.memory.extend_from_slice(part));
         self.count += 1;
-        if self.memory.len() < IN_MEMORY {
+        if !self.buffer.is_full() {
             return ControlFlow::Continue(());
         }
         if self.in_memory_only {
             self.has_overflowed = true;
             return ControlFlow::Break(());
         }
-        match self.spill_if_full() {
+        match self.buffer.spill() {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => {
                 self.failed = Some(error);
@@ -193,58 +145,13 @@ impl Rows {
         }
     }
 
-    fn spill_if_full(&mut self) -> Result<(), SqlError> {
-        let file_has_begun = self.file.is_some();
-        if self.memory.len() < if file_has_begun { WRITE } else { IN_MEMORY } {
-            return Ok(());
-        }
-        self.spill()
-    }
-
-    /// Moves what is in memory to the end of the file.
-    fn spill(&mut self) -> Result<(), SqlError> {
-        let more = self.memory.len() as u64;
-        if self.length() > self.spool.per_result {
-            return Err(too_large("the result", self.spool.per_result));
-        }
-        if self.spool.used() + more > self.spool.total {
-            return Err(too_large("the total size of the results on this node", self.spool.total));
-        }
-        let file = match &mut self.file {
-            Some(file) => file,
-            None => {
-                let file = tempfile::tempfile_in(&self.spool.directory).map_err(disk)?;
-                self.file.insert(SpoolFile { file, length: 0, spool: self.spool.clone() })
-            }
-        };
-        file.file.write_all(&self.memory).map_err(disk)?;
-        file.length += more;
-        self.spool.used.fetch_add(more, Ordering::Relaxed);
-        self.memory.clear();
-        Ok(())
-    }
-
     /// Copies bytes from `offset` on, at most `most`, to the end of `out`. Gives how
     /// many; zero at the end.
     ///
     /// # Errors
     /// When the file cannot be read.
     pub fn read(&self, offset: u64, most: usize, out: &mut Vec<u8>) -> Result<usize, SqlError> {
-        let in_file = self.file.as_ref().map_or(0, |file| file.length);
-        if let Some(file) = &self.file
-            && offset < in_file
-        {
-            let count = most.min((in_file - offset) as usize);
-            let start = out.len();
-            out.resize(start + count, 0);
-            file.file.read_exact_at(&mut out[start..], offset).map_err(disk)?;
-            return Ok(count);
-        }
-        let rest = usize::try_from(offset - in_file).unwrap_or(usize::MAX);
-        let rest = self.memory.get(rest..).unwrap_or_default();
-        let count = most.min(rest.len());
-        out.extend_from_slice(&rest[..count]);
-        Ok(count)
+        self.buffer.read(offset, most, out)
     }
 }
 
@@ -262,23 +169,6 @@ impl RowSink for Rows {
         let fields = (fields as u16).to_be_bytes();
         self.push(b'D', &[&fields, data])
     }
-}
-
-fn too_large(what: &str, limit: u64) -> SqlError {
-    SqlError::new(
-        SqlState::CONFIGURATION_LIMIT_EXCEEDED,
-        format!("{what} is larger than the limit of {limit} bytes"),
-    )
-    .hint("read the result in parts, with LIMIT or by key ranges")
-}
-
-fn disk(error: io::Error) -> SqlError {
-    let state = if error.kind() == io::ErrorKind::StorageFull {
-        SqlState::DISK_FULL
-    } else {
-        SqlState::IO_ERROR
-    };
-    SqlError::new(state, format!("a large result could not be spooled to disk: {error}"))
 }
 
 /// A place within rows, for portals and cursors that give a few at a time.
@@ -371,7 +261,7 @@ mod tests {
             assert!(rows.row(text.as_bytes(), 1).is_continue());
         }
         assert!(spool.used() > 0 && rows.in_memory().is_none());
-        assert!(rows.memory.capacity() <= 4 * IN_MEMORY);
+        assert!(rows.buffer.memory.capacity() <= 1 << 20);
         let mut cursor = RowCursor::new(rows);
         for number in 0..20_000u32 {
             let row = cursor.next().unwrap().unwrap();

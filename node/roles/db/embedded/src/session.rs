@@ -7,30 +7,27 @@ mod cursors;
 mod kept;
 mod prepared;
 mod run;
-mod settings;
 mod transaction;
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
+use rung_db_wire::{Login, Severity, Status};
 use rung_shard::Token;
 use rung_sql::{Context, Effects, Formats, Parameters, PgType, SqlError, SqlState, Statement};
 
 use prepared::{Cursor, Named, Statements};
 pub use prepared::{Portal, Progress};
-pub use settings::{Freshness, Settings};
 pub use transaction::Phase;
 use transaction::{Transaction, is_replica};
 
-use crate::backend::{Call, Cancellation};
+use crate::backend::{Call, micros_since_2000};
 use crate::rows::Rows;
-use crate::server::Shared;
+use crate::settings::Settings;
+use crate::shared::Shared;
 use crate::spread::Hands;
 use crate::users::{Mark, User};
-use crate::wire::{Severity, Status};
 
-/// Seconds between 1970-01-01 and 2000-01-01.
-const EPOCH_2000: i64 = 946_684_800;
 /// Notices that wait to be sent.
 const MAX_NOTICES: usize = 100;
 
@@ -113,14 +110,9 @@ pub struct Session {
 
 impl Session {
     /// Begins a session. The settings are those that the client gave at its start.
-    pub fn new(
-        shared: Arc<Shared>,
-        user: Arc<User>,
-        database: &str,
-        settings: Settings,
-        process: i32,
-        cancellation: Cancellation,
-    ) -> Self {
+    pub fn new(shared: Arc<Shared>, login: &Login, settings: Settings) -> Self {
+        let (user, database) = (shared.users.get(&login.user.name), &login.database);
+        let (process, cancellation) = (login.place.process, login.place.cancellation());
         let mark = user.mark(database);
         let backend = Hands::new(shared.clone(), Arc::clone(&user), database, cancellation);
         let mut context = Context::new(&user.name, database);
@@ -239,10 +231,4 @@ impl Session {
     pub async fn close(mut self) {
         self.backend.close().await;
     }
-}
-
-/// Microseconds since 2000-01-01 UTC.
-pub(crate) fn micros_since_2000() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    since.as_micros() as i64 - EPOCH_2000 * 1_000_000
 }

@@ -21,20 +21,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_db_wire::Cancellation;
 use rung_proto::NodeId;
 use rung_shard::{Directory, Token, Writes};
 use rung_sql::advisory::LockLife;
 use rung_sql::{Catalog, Context, SqlError, SqlState};
 use tokio::sync::watch;
 
-pub(crate) use asking::Catalogs;
 use asking::internal;
-pub(crate) use gathering::internal_call;
 pub use keeper::{Kept, ShardKeeper};
 pub use operator::Operator;
 
-use crate::backend::{Answer, Backend, Cancellation, Level, Operation};
-use crate::server::Shared;
+use crate::backend::{Answer, Backend, Level, Operation};
+use crate::shared::Shared;
 use crate::users::{User, later};
 
 /// Between two looks for rows that are on their way.
@@ -68,11 +67,6 @@ fn shard_name(database: &str, shard: u16) -> String {
         0 => database.to_owned(),
         shard => format!("{database}/{shard}"),
     }
-}
-
-/// The database that something of that name is, or is a shard of.
-pub(crate) fn database_of(name: &str) -> &str {
-    name.split_once('/').map_or(name, |(database, _)| database)
 }
 
 /// See the [module](self).
@@ -111,7 +105,7 @@ impl Hands {
         let mark = user.mark(database);
         let first = Backend::new(shared.clone(), database, mark, cancellation.clone());
         Self {
-            directory: shared.config.directory.clone(),
+            directory: shared.directory.clone(),
             shared,
             user,
             database: database.to_owned(),

@@ -1,46 +1,19 @@
-//! Who may connect, and what each of them has seen.
+//! The log positions that each user has seen.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rung_db_wire::statistics::lock;
 use rung_shard::Token;
-
-use crate::wire::ScramVerifier;
-
-/// A user as the node tells it.
-#[derive(Clone, Debug)]
-pub struct UserRecord {
-    /// The name of an app, or `rung`.
-    pub name: String,
-    pub verifier: ScramVerifier,
-    /// The databases that it may connect to; none named means all.
-    pub databases: Option<Vec<String>>,
-    pub is_operator: bool,
-    /// The default of `rung.read`, except on the replica URL.
-    pub read_level: &'static str,
-}
 
 /// A user, with what its connections to this node have seen.
 #[derive(Debug)]
 pub struct User {
     pub name: String,
-    pub(crate) verifier: ScramVerifier,
-    databases: Option<Vec<String>>,
-    pub is_operator: bool,
-    pub read_level: &'static str,
-    marks: Arc<Mutex<HashMap<String, Arc<Mark>>>>,
+    marks: Mutex<HashMap<String, Arc<Mark>>>,
 }
 
 impl User {
-    pub fn may_use(&self, database: &str) -> bool {
-        self.databases.as_ref().is_none_or(|allowed| allowed.iter().any(|name| name == database))
-    }
-
-    /// Whether it is there for that database.
-    pub fn is_of(&self, database: &str) -> bool {
-        self.databases.is_some() && self.may_use(database)
-    }
-
     /// What this user has seen of a database.
     pub fn mark(&self, database: &str) -> Arc<Mark> {
         let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -102,29 +75,18 @@ pub fn later(one: Token, other: Token) -> Token {
 }
 
 /// The users by name.
-#[derive(Clone, Debug, Default)]
-pub struct Users(HashMap<String, Arc<User>>);
+#[derive(Debug, Default)]
+pub struct Users(Mutex<HashMap<String, Arc<User>>>);
 
 impl Users {
-    pub fn get(&self, name: &str) -> Option<Arc<User>> {
-        self.0.get(name).cloned()
+    pub fn get(&self, name: &str) -> Arc<User> {
+        let new = || Arc::new(User { name: name.to_owned(), marks: Mutex::default() });
+        Arc::clone(lock(&self.0).entry(name.to_owned()).or_insert_with(new))
     }
 
-    /// These are the users from now on. What those who stay have seen stays.
-    pub fn replaced_by(&self, records: Vec<UserRecord>) -> Users {
-        let users = records.into_iter().map(|record| {
-            let marks = self.0.get(&record.name).map(|user| user.marks.clone());
-            let user = User {
-                name: record.name.clone(),
-                verifier: record.verifier,
-                databases: record.databases,
-                is_operator: record.is_operator,
-                read_level: record.read_level,
-                marks: marks.unwrap_or_default(),
-            };
-            (record.name, Arc::new(user))
-        });
-        Users(users.collect())
+    /// Forgets the users that no longer exist.
+    pub fn retain(&self, exists: impl Fn(&str) -> bool) {
+        lock(&self.0).retain(|name, _| exists(name));
     }
 }
 
@@ -136,36 +98,31 @@ mod tests {
 
     #[test]
     fn what_a_user_has_seen_only_grows_and_outlives_a_change_of_users() {
-        let record = || UserRecord {
-            name: "app".into(),
-            verifier: ScramVerifier::new("p"),
-            databases: Some(vec!["app".into()]),
-            is_operator: false,
-            read_level: "prefer-current",
-        };
         let token = |generation, epoch, sequence| Token {
             generation: Generation(generation),
             shard: 0,
             epoch,
             sequence,
         };
-        let users = Users::default().replaced_by(vec![record()]);
-        let mark = users.get("app").unwrap().mark("app");
+        let users = Users::default();
+        let mark = users.get("app").mark("app");
         mark.observe(token(1, 5, 10));
         mark.observe(token(1, 4, 11));
         assert_eq!(mark.get(), Some(token(1, 5, 10)));
-        let users = users.replaced_by(vec![record()]);
-        let mark = users.get("app").unwrap().mark("app");
+        users.retain(|name| name == "app");
+        assert_eq!(users.get("app").mark("app").get(), Some(token(1, 5, 10)));
+        let mark = users.get("app").mark("app");
         mark.observe(token(2, 1, 1));
         assert_eq!(mark.get(), Some(token(2, 1, 1)));
 
         // Of a database that is spread, each shard has its own.
-        let user = users.get("app").unwrap();
+        let user = users.get("app");
         let of = |shard, sequence| Token { shard, ..token(1, 1, sequence) };
         for (name, token) in [("app/3", of(3, 7)), ("app/1", of(1, 9)), ("apple/2", of(2, 5))] {
             user.mark(name).observe(token);
         }
         assert_eq!(user.seen_of_others("app"), [of(1, 9), of(3, 7)]);
-        assert!(!users.get("app").unwrap().may_use("other"));
+        users.retain(|_| false);
+        assert_eq!(users.get("app").mark("app").get(), None);
     }
 }

@@ -25,7 +25,7 @@ mod undo;
 pub use advice::advise;
 pub use barrier::QuorumBarrier;
 pub use conversion::Conversion;
-pub(crate) use endpoint::parse_any;
+pub use endpoint::parse_any;
 pub use endpoint::{Endpoint, Route, Router};
 pub use placement::Placements;
 pub use rehearsal::Rehearsal;

@@ -1,20 +1,20 @@
 //! Servers of PostgreSQL as children of a node.
 //!
-//! Which versions the machine has ([`installed`]), the files of one server ([`Home`]), its
-//! life from `initdb` to its end ([`ServerHandle`]), and the sessions of clients on it
-//! ([`log_in`], [`Relay`]). A server listens on a socket that only its own user and root
+//! Which versions the machine has ([`installed`]), the files of one server ([`Home`]), and its
+//! life from `initdb` to its end ([`ServerHandle`]).
+//!
+//! A server listens on a socket that only its own user and root
 //! reach. The node has checked an app's password before, and relays its session over a
 //! connection that cannot log in as the superuser ([`connect_as_app`]).
 //!
 //! This crate knows neither the cluster nor who may connect.
 //!
-//! Its five parts are `server`, `failover`, `backup`, `citus` and `proxy`. Each imports only those
+//! Its four parts are `server`, `failover`, `backup` and `citus`. Each imports only those
 //! before it, which `tests/layers.py` checks.
 
 mod backup;
 pub mod citus;
 mod failover;
-mod proxy;
 mod server;
 
 pub use backup::archive::{ArchiveOptions, Archived, archive};
@@ -32,19 +32,9 @@ pub use failover::actor::{NewDatabase, ServerConfig, ServerHandle};
 pub use failover::coordinator::{CoordinatorConfig, Group, coordinator};
 pub use failover::lease::Lease;
 pub use failover::ledger::{Entry, Ledger, Place, Term};
+pub use failover::life::LAST_CHANCE;
 pub use failover::protocol::{Answer, Defect, Doing, Question, Report, RequestError, Sealed};
 pub use failover::sealed::Acceptance;
-pub use proxy::answers::parse_any;
-pub use proxy::catalog::{Catalog, CatalogCache, Primary};
-pub use proxy::classifier::Tie;
-pub use proxy::memory::pins::inspect_session;
-pub use proxy::memory::pooled::ServerState;
-pub use proxy::memory::timing::{Completed, SlowRequest};
-pub use proxy::relay::{End, Relay, Turn};
-pub use proxy::session::{Begun, go_on, log_in, may_move};
-pub use proxy::spared::{Found, IsStateKnown, Keep, Shelf};
-pub use proxy::told::Told;
-pub use proxy::{reads, sharded};
 pub use server::access::connect_as_app;
 pub use server::cancel::{cancel, may_cancel};
 pub use server::cluster::{Cluster, Connection};
@@ -52,15 +42,16 @@ pub use server::home::Home;
 pub use server::install::{Installation, OLDEST, installed};
 #[cfg(feature = "simulation")]
 pub use server::mistakes::{Mistake, mistake};
-pub use server::probe::Probe;
-pub use server::schema_version::INSTALL_SCHEMA_VERSION;
+pub use server::probe::{PROBE, Probe};
+pub use server::schema_version::{HAS_VERSION, INSTALL_SCHEMA_VERSION, VERSION};
 pub use server::sessions::{sessions, terminate};
 pub use server::settings::MAX_CONNECTIONS;
 pub use server::settings::tuning::ServerSettings;
 pub use server::socket::ServerSocket;
+pub use server::sql::quoted;
 pub use server::statistics::{current_settings, data_bytes, top_statements};
 pub use server::when_woken::when_woken;
-pub use server::wire::{CancelKey, ReservedSetting, Startup, error_code, is_one_request};
+pub use server::{wire, words};
 
 /// The superuser of each server. No database of the cluster can have its name, which is also
 /// that of its user.

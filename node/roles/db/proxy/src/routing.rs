@@ -5,26 +5,19 @@ use std::collections::HashMap;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
-use rung_postgres::reads::session_defaults;
-use rung_postgres::{
-    Begun, CancelKey, Connection, End, Lease, Relay, ServerSocket, Startup, Tie, Turn,
-    connect_as_app, when_woken,
-};
+use rung_db_wire::{Admitted, Login, Place, Refused, SqlError, SqlState, WireStream, fatal};
+use rung_postgres::wire::{CancelKey, Startup};
+use rung_postgres::{Connection, Lease, ServerSocket, connect_as_app, when_woken};
 use rung_proto::{GroupId, NodeId};
-use rung_sql::{SqlError, SqlState};
 use rung_transport::Traffic;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
-
-use crate::backend::outcome_unknown;
-use crate::server::{Place, Shared};
-use crate::wire::{WireStream, fatal};
 
 mod cancel;
 mod outlived;
@@ -33,19 +26,23 @@ mod pooled;
 mod progress;
 mod reads;
 mod replicas;
+mod shared;
 mod shelf;
 mod streams;
 
 use cancel::{cancel, is_still_serving};
 use outlived::Outlived;
 pub use pool::PoolLoad;
-pub(crate) use pooled::PooledClient;
+use pooled::PooledClient;
 use progress::{Progress, Way};
 pub use reads::ReadTargets;
 use reads::Router;
+pub use shared::Shared;
 use shelf::AppShelf;
-pub(crate) use streams::serve_stream;
-pub use streams::shard_header;
+pub use streams::{serve_stream, shard_header};
+
+use crate::protocol::reads::session_defaults;
+use crate::protocol::{self, Begun, End, Relay, Tie, Turn};
 
 /// Opening a connection to a server takes no longer.
 const OPEN: Duration = Duration::from_secs(3);
@@ -73,9 +70,6 @@ const PEER: u64 = u64::MAX - 2;
 /// Added to a term: the app at that term's primary, or at a replica that follows it (format 18).
 const PRIMARY_OF: u64 = 1 << 62;
 const REPLICA_OF: u64 = 1 << 63;
-
-/// How far the servers of databases are, by the names of these.
-pub(crate) type ProgressOfAll = Mutex<HashMap<String, Arc<Progress>>>;
 
 /// The databases on PostgreSQL, by their names.
 pub type PostgresPlaces = HashMap<String, PostgresPlace>;
@@ -138,7 +132,7 @@ pub(crate) struct ServerSession {
     startup: Startup,
     relay: Relay,
     group: GroupId,
-    /// It has the layer of [`rung_postgres::sharded`].
+    /// It has the layer of [`protocol::sharded`].
     sharded: bool,
     /// Counts it in [`Progress::sessions`].
     _counted: Option<Arc<()>>,
@@ -149,29 +143,44 @@ pub(crate) struct ServerSession {
 impl ServerSession {
     /// Whether its server still has the role for which it was chosen.
     fn is_current(&self, shared: &Shared) -> bool {
-        let places = shared.config.postgres.borrow();
+        let places = shared.postgres.borrow();
         let place = places.get(&self.startup.database).filter(|it| it.group == self.group);
         let place = place.filter(|it| it.sharded == self.sharded);
         place.is_some_and(|place| place.is_at(self.node, self.reads, shared.config.node))
     }
 }
 
-/// Why there is no session.
-pub(crate) enum Refused {
-    /// The server's own message.
-    ByServer(BytesMut),
-    ByNode(SqlError),
+/// Whether a server's error message reports that `max_connections` is reached.
+fn is_server_full(message: &[u8]) -> bool {
+    rung_postgres::wire::error_code(&message[5..]) == Some(b"53300")
 }
 
-impl Refused {
-    fn is_server_full(&self) -> bool {
-        matches!(self, Self::ByServer(it) if rung_postgres::error_code(&it[5..]) == Some(b"53300"))
+/// Begins a pooled or a direct session, and returns it with its greeting.
+///
+/// # Errors
+/// A setting is reserved, or the server is unreachable or refuses the session.
+pub async fn admit(shared: Arc<Shared>, login: Login) -> Result<(Admitted, BytesMut), Refused> {
+    let Login { user, database, settings, place } = login;
+    let mut startup = Startup::new(user.name.clone(), database, settings).map_err(|reserved| {
+        let error = SqlError::new(SqlState::UNDEFINED_OBJECT, reserved.to_string())
+            .hint("the user and the database belong in the URL, not among the options");
+        Refused::ByNode(error)
+    })?;
+    if only_reads(&startup) {
+        // Also where it is the primary that answers.
+        startup.settings.push(("default_transaction_read_only".to_owned(), "on".to_owned()));
     }
+    if let Some(size) = shared.pool_size(&startup.database) {
+        let (client, greeting) = PooledClient::begin(&shared, startup, size, &place).await?;
+        return Ok((Box::new(|wire| client.serve(wire, place).boxed()), greeting));
+    }
+    let (session, greeting) = begin(&shared, startup, &place).await?;
+    Ok((Box::new(|wire| serve(shared, wire, session, place).boxed()), greeting))
 }
 
 /// Begins a session on the server, and gives what the client is told then. A server that is
 /// starting, or that nobody has found yet, is waited for.
-pub(crate) async fn begin(
+async fn begin(
     shared: &Arc<Shared>,
     startup: Startup,
     place: &Place,
@@ -189,7 +198,7 @@ pub(crate) async fn begin(
         session.defaults = defaults.unwrap_or_default();
     }
     let real = session.key.filter(|_| shared.format.load(Ordering::Relaxed) >= REAL_PROCESS_IDS);
-    place.cancel_key(real.map(|key| key.process)).encode(&mut greeting);
+    place.encode_key(real.map(|key| key.process), &mut greeting);
     greeting.extend_from_slice(READY);
     Ok((session, greeting))
 }
@@ -213,7 +222,7 @@ fn only_reads(startup: &Startup) -> bool {
 fn progress_of(shared: &Shared, database: &str) -> Arc<Progress> {
     let mut all = shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
     if !all.contains_key(database) {
-        let places = shared.config.postgres.borrow().clone();
+        let places = shared.postgres.borrow().clone();
         all.retain(|known, _| places.contains_key(known));
     }
     let new = || Arc::new(Progress::new(shared, database));
@@ -230,7 +239,7 @@ async fn begin_with(
     patience: Duration,
 ) -> Result<(ServerSession, BytesMut), Refused> {
     let until = Instant::now() + patience;
-    let mut places = shared.config.postgres.clone();
+    let mut places = shared.postgres.clone();
     loop {
         let mut sharded = false;
         let begun = async {
@@ -244,19 +253,19 @@ async fn begin_with(
                 false => connect(shared, &startup.database).await?,
             };
             let failed = |error: std::io::Error| error.to_string();
-            let begun = rung_postgres::log_in(&mut server, &startup).await;
+            let begun = protocol::log_in(&mut server, &startup).await;
             let begun = begun.map_err(failed)?;
             if let Begun::Ready { greeting, .. } = &begun {
                 sharded = place_of(shared, &startup.database)?.sharded;
                 let cache = Arc::clone(&progress_of(shared, &startup.database).catalog);
-                let may_move = Box::pin(rung_postgres::may_move(&mut server, &cache, &relay)).await;
+                let may_move = Box::pin(protocol::may_move(&mut server, &cache, &relay)).await;
                 if !may_move.map_err(|why| format!("its catalog cannot be read: {why}"))? {
                     return Ok((server, (node, group), Err(Tie::Function)));
                 }
                 if sharded {
-                    server = rung_postgres::sharded::wrap(server, &startup, greeting, cache);
+                    server = protocol::sharded::wrap(server, &startup, greeting, cache);
                 }
-                let tie = rung_postgres::go_on(&mut server, greeting, &relay).await;
+                let tie = protocol::go_on(&mut server, greeting, &relay).await;
                 if let Some(tie) = tie.map_err(failed)? {
                     return Ok((server, (node, group), Err(tie)));
                 }
@@ -285,11 +294,9 @@ async fn begin_with(
                 return Ok((session, greeting));
             }
             Ok(Ok((_, _, Ok(Begun::Refused(message))))) => {
-                let refused = Refused::ByServer(message);
-                shared
-                    .sessions_refused
-                    .fetch_add(refused.is_server_full().into(), Ordering::Relaxed);
-                return Err(refused);
+                let is_full = is_server_full(&message);
+                shared.sessions_refused.fetch_add(is_full.into(), Ordering::Relaxed);
+                return Err(Refused::ByServer(message));
             }
             Ok(Ok((_, _, Err(tie)))) => return Err(Refused::ByNode(moved(tie.text()))),
             Ok(Ok((_, _, Ok(Begun::NotYet)))) => "it is starting".to_owned(),
@@ -316,7 +323,7 @@ async fn begin_with(
 
 /// A connection to the server of a database, and the node that has it.
 async fn connect(shared: &Shared, database: &str) -> Way {
-    let mut places = shared.config.postgres.clone();
+    let mut places = shared.postgres.clone();
     let place = place_of(shared, database)?;
     let socket = place.socket.as_ref().filter(|_| place.serves);
     let moves = |all: &Arc<PostgresPlaces>| all.get(database).map(|it| it.node) != Some(place.node);
@@ -335,7 +342,7 @@ async fn connect_to_copy(shared: &Shared, database: &str) -> Way {
 }
 
 fn place_of(shared: &Shared, database: &str) -> Result<PostgresPlace, String> {
-    let place = shared.config.postgres.borrow().get(database).cloned();
+    let place = shared.postgres.borrow().get(database).cloned();
     place.ok_or_else(|| "it no longer exists".to_owned())
 }
 
@@ -372,12 +379,8 @@ async fn connect_here(socket: &Path, who: u64) -> std::io::Result<ServerSocket> 
 
 /// Passes on what client and server say, until one of them ends it or this node does. When the
 /// primary changes between two transactions, the session goes on with the new one.
-pub(crate) async fn serve(
-    shared: &Arc<Shared>,
-    wire: WireStream,
-    mut session: ServerSession,
-    place: &Place,
-) {
+async fn serve(shared: Arc<Shared>, wire: WireStream, mut session: ServerSession, place: Place) {
+    let (shared, place) = (&shared, &place);
     let (mut client, mut said) = wire.into_parts();
     let mut shutdown = shared.shutdown.subscribe();
     let mut router = Router::new(shared, &session.startup, session.defaults);
@@ -442,7 +445,7 @@ async fn relay(
     let ServerSession { server, node, reads, is_behind, key, startup, relay, .. } = session;
     let (me, node, at_copy) = (shared.config.node, *node, *reads);
     let database = &startup.database;
-    let (mut shutdown, mut places) = (shared.shutdown.subscribe(), shared.config.postgres.clone());
+    let (mut shutdown, mut places) = (shared.shutdown.subscribe(), shared.postgres.clone());
     let ends = async { drop(shutdown.wait_for(|ends| *ends).await) };
     let leaves = async {
         let is_there = |it: &Arc<PostgresPlaces>| {
@@ -450,8 +453,7 @@ async fn relay(
         };
         drop(places.wait_for(|places| !is_there(places)).await);
     };
-    let found =
-        shared.config.postgres.borrow().get(database).map(|it| (it.sharded, it.lease.clone()));
+    let found = shared.postgres.borrow().get(database).map(|it| (it.sharded, it.lease.clone()));
     let (is_sharded, lease) = found.unwrap_or_default();
     relay.memory().is_sharded = is_sharded;
     let mut canceled = place.cancellation().listen();
@@ -509,7 +511,7 @@ async fn relay(
 /// Returns when there is no use in waiting for the primary on that node. It has a `lease` if it
 /// is here; another node looks at its own.
 async fn confirms_no_more(shared: &Shared, database: &str, node: NodeId, lease: Option<&Lease>) {
-    let mut places = shared.config.postgres.clone();
+    let mut places = shared.postgres.clone();
     // Once another one leads, a majority of the copies takes nothing more from this one.
     let is_replaced = async {
         let leads = |it: &PostgresPlace| it.node.is_some_and(|leads| leads != node);
@@ -534,7 +536,7 @@ fn last_words(end: End) -> Option<BytesMut> {
             let message = "terminating connection due to administrator command";
             SqlError::new(SqlState::ADMIN_SHUTDOWN, message)
         }
-        End::Unsure => outcome_unknown(),
+        End::Unsure => SqlError::outcome_unknown(),
         End::ShardUnsure => {
             let message = "the outcome is unknown: a shard was lost, or the statement was \
                            canceled or timed out; the request may have committed or may still commit";

@@ -61,7 +61,7 @@ pub struct Files {
 #[derive(Clone)]
 pub struct Member {
     /// The catalog of the local server, for measurements.
-    pub catalog: Arc<rung_postgres::CatalogCache>,
+    pub catalog: Arc<rung_postgres_proxy::CatalogCache>,
     pub group: Group,
     pub home: Home,
     pub server: ServerHandle,

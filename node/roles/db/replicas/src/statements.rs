@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{PostgresStatement, SqlSession};
+use rung_db_wire::statistics::normal_form;
 use rung_host::protocol::service;
 use rung_postgres::{Home, top_statements};
 use rung_proto::{NodeId, encoding};
@@ -39,7 +40,7 @@ pub async fn sessions(replicas: &Replicas) -> Vec<SqlSession> {
         queries.push(timeout(QUERY, rung_postgres::sessions(home, replicas.host.name(), database)));
     }
     let all = join_all(queries).await.into_iter().flatten().flatten().flatten();
-    all.map(|it| SqlSession { text: rung_db::normal_form(&it.text), ..it }).collect()
+    all.map(|it| SqlSession { text: normal_form(&it.text), ..it }).collect()
 }
 
 /// Returns whether a server on this node has terminated the session.

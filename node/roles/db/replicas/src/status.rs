@@ -7,8 +7,8 @@ use rung_api::soft::{CopyKind, CopyState, CopyStatus, LogPlace, PostgresServer};
 use rung_control_plane::queries::databases::postgres::copies;
 use rung_control_plane::state::ShardRecord;
 use rung_control_plane::{State, View};
-use rung_db::PostgresPlace;
 use rung_postgres::{Defect, Doing};
+use rung_postgres_proxy::{PostgresPlace, ReadTargets};
 use rung_proto::{GroupId, NodeId};
 
 use crate::member::{Member, set_if_different};
@@ -210,7 +210,7 @@ fn read_targets(
     streaming: &[NodeId],
     state: &State,
     view: &View,
-) -> Option<rung_db::ReadTargets> {
+) -> Option<ReadTargets> {
     let db = state.apps.get(database)?.manifest()?.db?;
     if !db.replica_reads || shard.citus_major.is_some() {
         return None;
@@ -222,7 +222,7 @@ fn read_targets(
     let setting = state.databases.get(database)?.postgres.settings.get("max_connections");
     let max_connections =
         setting.and_then(|it| it.parse().ok()).unwrap_or(rung_postgres::MAX_CONNECTIONS);
-    Some(rung_db::ReadTargets {
+    Some(ReadTargets {
         group: shard.group,
         term,
         primary,

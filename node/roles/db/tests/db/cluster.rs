@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_consensus::GroupConfig;
-use rung_db::{
-    Copy, Database, Directory, Limits, ScramVerifier, Server, ServerConfig, ShardPlace, UserRecord,
-};
+use rung_db::{Engines, Limits, ScramVerifier, Server, ServerConfig, UserRecord};
+use rung_postgres_proxy::PostgresPlaces;
 use rung_proto::{ClusterId, GroupId, NodeId};
-use rung_shard::{CopyState, First, Shard, ShardConfig};
+use rung_shard::{Copy, CopyState, Database, Directory, First, Shard, ShardConfig, ShardPlace};
 use rung_test_nodes::{BaseNode, connect_all};
 use rung_transport::{CertificateAuthority, StreamKind};
 use tokio::runtime::Runtime;
@@ -29,6 +28,7 @@ pub struct Node {
     pub server: Arc<Server>,
     pub shard: Option<Shard>,
     pub directory: watch::Sender<Arc<Directory>>,
+    pub postgres: watch::Sender<Arc<PostgresPlaces>>,
     pub base: BaseNode,
 }
 
@@ -206,10 +206,8 @@ async fn start_node(
         node: id,
         node_name: format!("n{id}"),
         dc: "dc".to_owned(),
-        directory: directory.subscribe(),
         mesh: Some(base.mesh.clone()),
         stream_kind: SQL_STREAM,
-        postgres: watch::channel(Arc::default()).1,
         postgres_streams: POSTGRES_STREAM,
         spool: dir.to_owned(),
         limits: Limits { startup: PATIENCE, ..Limits::default() },
@@ -227,12 +225,15 @@ async fn start_node(
         user("other", Some(vec!["other".to_owned()]), false),
         user("rung", None, true),
     ];
-    let server = Arc::new(Server::start(config, |server| server.set_users(users)).unwrap());
+    let postgres = watch::Sender::new(Arc::default());
+    let engines = Engines::new(config, directory.subscribe(), postgres.subscribe());
+    let server =
+        Arc::new(Server::start(engines, &|server| server.set_users(users.clone())).unwrap());
     let for_streams = Arc::clone(&server);
     base.serve_streams(SQL_STREAM, move |from, header, stream| {
         for_streams.serve_stream(from, header, stream);
     });
-    Node { id, server, shard: None, directory, base }
+    Node { id, server, shard: None, directory, postgres, base }
 }
 
 /// Waits until the condition holds.

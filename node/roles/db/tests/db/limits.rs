@@ -56,11 +56,11 @@ fn a_client_that_does_not_read_holds_no_memory_and_is_closed() {
     let before = resident();
     client.write(|out| frontend::query(&large(64 << 20), out).unwrap());
     let server = cluster.nodes[0].server();
-    eventually("the result is kept in a file", || server.spooled() > 60 << 20);
+    eventually("the result is kept in a file", || server.port.spool.used() > 60 << 20);
     let held = resident().saturating_sub(before);
     assert!(held < 32 << 20, "{held} bytes are held for one client");
-    eventually("the client is given up", || server.connections() == 0);
-    eventually("its result is gone", || server.spooled() == 0);
+    eventually("the client is given up", || server.port.connections() == 0);
+    eventually("its result is gone", || server.port.spool.used() == 0);
 }
 
 #[test]

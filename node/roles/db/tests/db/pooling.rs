@@ -7,10 +7,9 @@ use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rung_db::{PostgresPlace, PostgresPlaces};
+use rung_postgres_proxy::{PostgresPlace, PostgresPlaces};
 use rung_proto::{GroupId, NodeId};
 use rung_test_support::{seed, size};
-use tokio::sync::watch;
 
 use crate::client::{Client, kinds};
 use crate::cluster::{Cluster, PASSWORD, PATIENCE};
@@ -56,12 +55,15 @@ fn clients_of_a_postgresql_server_are_isolated_with_and_without_pooling() {
         follows: None,
         read_targets: None,
     };
-    let places = watch::Sender::new(Arc::new(PostgresPlaces::from([("app".to_owned(), place)])));
-    let cluster = Cluster::start(2, 1, |config| config.postgres = places.subscribe());
+    let places = Arc::new(PostgresPlaces::from([("app".to_owned(), place)]));
+    let cluster = Cluster::start(2, 1, |_| {});
+    for node in &cluster.nodes {
+        node.postgres.send_replace(places.clone());
+    }
     let mut admin = postgres.client("app");
     admin.run(rung_postgres::INSTALL_SCHEMA_VERSION);
     process_ids_are_real(&cluster, &mut admin);
-    cluster.nodes[0].server().set_pool_sizes([("app".to_owned(), 1)].into());
+    cluster.nodes[0].server().proxy.set_pool_sizes([("app".to_owned(), 1)].into());
     hidden_state_is_reset(&cluster);
     code_from_another_node_is_noticed_at_once(&cluster, &mut admin);
     pinned_clients_leave_the_pool(&cluster);
@@ -205,7 +207,7 @@ fn released_state_unpins_and_settings_follow(cluster: &Cluster) {
     let mut client = cluster.client();
     client.run("SELECT set_config('app.' || 'other', '1', false)");
     assert_ne!(client.value(PID), other.value(PID));
-    let pinned = cluster.nodes[0].server().pinned_clients("app");
+    let pinned = cluster.nodes[0].server().proxy.pinned_clients("app");
     assert_eq!(pinned, [("settings that cannot be restored", 1)]);
 }
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use rung_consensus::GroupConfig;
-use rung_db::{Copy, Database, Directory, Operator, ShardKeeper, ShardPlace};
+use rung_db::{Operator, ShardKeeper};
 use rung_proto::GroupId;
-use rung_shard::{CopyState, First, Shard, ShardConfig};
+use rung_shard::{Copy, CopyState, Database, Directory, First, Shard, ShardConfig, ShardPlace};
 use rung_sql::sharding::{SLOTS, SlotSet};
 
 use crate::client::Client;
@@ -64,7 +64,8 @@ impl Sharded {
 
     /// The shard that has the rows of a key.
     pub fn shard_of(&self, table: &str, key: &str) -> u16 {
-        let mut operator = Operator::new(self.cluster.nodes[0].server(), "app").unwrap();
+        let mut operator =
+            Operator::new(self.cluster.nodes[0].server().embedded.clone(), "app").unwrap();
         self.cluster.runtime.block_on(operator.locate(table, key)).unwrap().1
     }
 
@@ -80,8 +81,9 @@ impl Sharded {
         let wanted: BTreeMap<u16, SlotSet> = (0..count).map(range).collect();
         self.announce(&wanted);
         let server = self.cluster.nodes[0].server();
-        let mut keepers: Vec<ShardKeeper> =
-            (0..count).map(|shard| ShardKeeper::new(server, "app", shard)).collect();
+        let mut keepers: Vec<ShardKeeper> = (0..count)
+            .map(|shard| ShardKeeper::new(server.embedded.clone(), "app", shard))
+            .collect();
         let (mut problems, mut was_balanced) = (Vec::new(), false);
         for _ in 0..200 {
             let steps = keepers.iter_mut().zip(wanted.values()).map(|(keeper, slots)| {
@@ -146,7 +148,7 @@ impl Drop for Sharded {
 #[test]
 fn a_move_does_not_begin_with_the_batch_size_of_an_earlier_one_of_empty_slots() {
     let sharded = Sharded::new("CREATE TABLE items (id int PRIMARY KEY)", 2);
-    let mut keeper = ShardKeeper::new(sharded.cluster.nodes[0].server(), "app", 0);
+    let mut keeper = ShardKeeper::new(sharded.cluster.nodes[0].server().embedded.clone(), "app", 0);
     let mut step_toward = |kept: u16| {
         let (mut own, mut other) = (SlotSet::default(), SlotSet::default());
         own.insert(0, kept - 1);
@@ -161,7 +163,7 @@ fn a_move_does_not_begin_with_the_batch_size_of_an_earlier_one_of_empty_slots() 
 #[test]
 fn a_database_that_never_had_a_table_lists_none() {
     let cluster = Cluster::single();
-    let mut operator = Operator::new(cluster.nodes[0].server(), "app").unwrap();
+    let mut operator = Operator::new(cluster.nodes[0].server().embedded.clone(), "app").unwrap();
     assert_eq!(cluster.runtime.block_on(operator.tables()).unwrap(), []);
 }
 

@@ -46,7 +46,7 @@ fn a_node_that_does_not_know_yet_where_a_database_is_lets_its_user_wait() {
     let address = cluster.address();
     let connecting = std::thread::spawn(move || Client::connect(address, "app", PASSWORD, &[]));
     let counters = || cluster.nodes[0].server().statistics().counters();
-    eventually("the client waits", || cluster.nodes[0].server().connections() == 1);
+    eventually("the client waits", || cluster.nodes[0].server().port.connections() == 1);
     assert!(!connecting.is_finished() && counters().logins_failed == 0);
     cluster.nodes[0].directory.send_replace(known);
     assert_eq!(connecting.join().unwrap().unwrap().value("SELECT 1"), "1");
@@ -91,7 +91,7 @@ fn the_connection_over_the_limit_is_refused_and_its_place_comes_back() {
     let refused = Client::connect(cluster.address(), "app", PASSWORD, &[]).err().unwrap();
     assert_eq!(refused, "53300");
     drop((first, second));
-    eventually("the places are free", || cluster.nodes[0].server().connections() == 0);
+    eventually("the places are free", || cluster.nodes[0].server().port.connections() == 0);
     cluster.client();
 }
 

@@ -1,7 +1,7 @@
 //! What clients are sent, written as bytes.
 
 use bytes::{BufMut, BytesMut};
-use rung_sql::{ResultColumn, SqlError};
+use rung_sql_common::SqlError;
 
 use crate::statistics::cut;
 
@@ -38,7 +38,7 @@ impl Severity {
 const MAX_ERROR_TEXT: usize = 8 * 1024;
 
 /// Writes a message: its kind, room for its length, its body, then the length.
-fn message(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
+pub fn message(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind);
     let start = out.len();
     out.put_i32(0);
@@ -48,7 +48,7 @@ fn message(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
 }
 
 /// A text with its end. A zero byte within it would end it early, so it is cut.
-fn put_text(out: &mut BytesMut, text: &str) {
+pub fn put_text(out: &mut BytesMut, text: &str) {
     let text = text.split('\0').next().unwrap_or_default();
     out.put_slice(text.as_bytes());
     out.put_u8(0);
@@ -127,22 +127,6 @@ pub fn ready(out: &mut BytesMut, status: Status) {
         Status::Failed => b'E',
     };
     message(out, b'Z', |out| out.put_u8(status));
-}
-
-pub fn row_description(out: &mut BytesMut, columns: &[ResultColumn]) {
-    message(out, b'T', |out| {
-        out.put_i16(columns.len() as i16);
-        for column in columns {
-            put_text(out, &column.name);
-            out.put_u32(column.table_oid);
-            out.put_i16(column.column_number);
-            out.put_u32(column.data_type.oid());
-            out.put_i16(column.data_type.base.length());
-            // Those below -1 are our own.
-            out.put_i32(column.data_type.modifier.max(-1));
-            out.put_i16(column.format);
-        }
-    });
 }
 
 pub fn no_data(out: &mut BytesMut) {
@@ -237,7 +221,7 @@ fn put_field(out: &mut BytesMut, code: u8, value: &str) {
 
 #[cfg(test)]
 mod tests {
-    use rung_sql::SqlState;
+    use rung_sql_common::SqlState;
 
     use super::*;
 

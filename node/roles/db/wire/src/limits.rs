@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::wire;
-
 /// Bounds of everything that clients can make grow.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -42,7 +40,7 @@ impl Default for Limits {
             primary_wait: Duration::from_secs(10),
             spool_per_result: 1 << 30,
             spool_total: 4 << 30,
-            large_messages: 2 * wire::MAX_MESSAGE,
+            large_messages: 2 * crate::MAX_MESSAGE,
             kept_answers: 64 << 20,
             slow_statement: Some(Duration::from_secs(1)),
         }

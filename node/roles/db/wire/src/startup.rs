@@ -1,54 +1,51 @@
-//! From the first byte to the first ReadyForQuery: encryption, who it is, settings.
+//! From the first byte to the choice of an engine: encryption, who it is, settings.
 
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use rung_postgres::Startup;
+use futures_util::future::BoxFuture;
 use rung_scram::{Binding, Exchange, MECHANISM, MECHANISM_PLUS, ScramVerifier};
-use rung_sql::{SqlError, SqlState};
+use rung_sql_common::{SqlError, SqlState};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use super::encode::{self, Severity, Status};
-use super::frontend::{First, HEADER, ProtocolError};
-use super::stream::{WireError, WireStream};
-use crate::backend::Cancellation;
-use crate::postgres::{self, PooledClient, Refused, ServerSession};
-use crate::server::{Place, Shared};
-use crate::session::{Session, Settings};
+use crate::encode;
+use crate::frontend::{First, HEADER, ProtocolError};
+use crate::port::{Place, Port, UserRecord};
 use crate::statistics::count;
+use crate::stream::{WireError, WireStream};
 use crate::tls::PROTOCOL;
-use crate::users::User;
 
 /// The longest message of SASL, in bytes.
 const MAX_SASL: usize = 4096;
 
-/// A client that was let in.
-pub(super) struct Started {
-    pub wire: WireStream,
-    pub session: Admitted,
+/// The purpose of a connection.
+pub enum Request {
+    Session(Login),
+    Cancel {
+        process: i32,
+        secret: i32,
+    },
+    /// The client must receive this error.
+    Denied(SqlError),
+}
+
+/// An authenticated client that may use its database.
+pub struct Login {
+    pub user: Arc<UserRecord>,
+    pub database: String,
+    pub settings: Vec<(String, String)>,
     /// Its place among the connections, given back when dropped.
     pub place: Place,
 }
 
-/// A session, on one of the engines.
-pub(super) enum Admitted {
-    Embedded(Box<Session>),
-    Postgres(Box<ServerSession>),
-    Pooled(Box<PooledClient>),
-}
+/// A session that an engine has begun. It serves the connection once the greeting is sent.
+pub type Admitted = Box<dyn FnOnce(WireStream) -> BoxFuture<'static, ()> + Send>;
 
-/// Why a client is not let in.
-enum Refusal {
-    Error(SqlError),
-    /// What the server of its database said.
-    Message(BytesMut),
-}
-
-impl From<SqlError> for Refusal {
-    fn from(error: SqlError) -> Self {
-        Refusal::Error(error)
-    }
+/// Why there is no session.
+pub enum Refused {
+    /// The server's own message.
+    ByServer(BytesMut),
+    ByNode(SqlError),
 }
 
 /// What a client says of itself.
@@ -65,13 +62,16 @@ struct Wishes {
 /// since it would be of 369 million bytes.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Lets a client in. `None` when it wanted no session, or was told why not.
-pub(super) async fn start(
-    shared: &Arc<Shared>,
+/// Negotiates TLS, reads the first message and authenticates the client.
+///
+/// # Errors
+/// The client disconnected or violated the protocol.
+pub async fn start(
+    port: &Arc<Port>,
     stream: TcpStream,
     require_tls: bool,
-) -> Result<Option<Started>, WireError> {
-    let mut entrance = Entrance::of(shared, stream).await?;
+) -> Result<(WireStream, Request), WireError> {
+    let mut entrance = Entrance::of(port, stream).await?;
     let mut asked = 0;
     loop {
         let first = entrance.wire.first().await?;
@@ -80,7 +80,7 @@ pub(super) async fn start(
             First::Tls | First::Gss if asked >= 2 || entrance.wire.is_tls() => {
                 return Err(ProtocolError::Startup("repeated encryption request").into());
             }
-            First::Tls if shared.tls().is_some() => entrance = entrance.encrypt(shared).await?,
+            First::Tls if port.tls.load().is_some() => entrance = entrance.encrypt(port).await?,
             First::Tls | First::Gss => {
                 asked += 1;
                 entrance.wire.output.extend_from_slice(b"N");
@@ -88,31 +88,18 @@ pub(super) async fn start(
             }
             First::Cancel { process, secret } => {
                 // Also in the clear: libpq before 17 never encrypts it.
-                shared.cancel(process, secret).await;
-                // It waits for the end, which TLS has a message for.
-                entrance.wire.close().await;
-                return Ok(None);
+                return Ok((entrance.wire, Request::Cancel { process, secret }));
             }
             First::Startup { minor, parameters } => {
                 let admitted = match wishes(&parameters) {
-                    Ok(_) if require_tls && !entrance.wire.is_tls() => Err(unencrypted().into()),
-                    Ok(wishes) => admit(shared, &mut entrance, minor, wishes).await?,
-                    Err(error) => Err(error.into()),
+                    Ok(_) if require_tls && !entrance.wire.is_tls() => Err(unencrypted()),
+                    Ok(wishes) => admit(port, &mut entrance, minor, wishes).await?,
+                    Err(error) => Err(error),
                 };
-                let mut wire = entrance.wire;
-                return match admitted {
-                    Ok((session, place)) => Ok(Some(Started { wire, session, place })),
-                    Err(refusal) => {
-                        match refusal {
-                            Refusal::Error(error) => {
-                                encode::error(&mut wire.output, Severity::Fatal, &error);
-                            }
-                            Refusal::Message(message) => wire.output.extend_from_slice(&message),
-                        }
-                        wire.close().await;
-                        Ok(None)
-                    }
-                };
+                return Ok((
+                    entrance.wire,
+                    admitted.map_or_else(Request::Denied, Request::Session),
+                ));
             }
         }
     }
@@ -136,28 +123,28 @@ struct Entrance {
 
 impl Entrance {
     /// Looks whether the client begins with TLS, without having asked for it.
-    async fn of(shared: &Shared, stream: TcpStream) -> Result<Self, WireError> {
+    async fn of(port: &Port, stream: TcpStream) -> Result<Self, WireError> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
-            let entrance = Self::handshake(shared, stream).await?;
+            let entrance = Self::handshake(port, stream).await?;
             // Another protocol within TLS may have been meant for another server.
             if entrance.wire.protocol() == Some(PROTOCOL) {
                 return Ok(entrance);
             }
             return Err(ProtocolError::Startup("direct TLS requires ALPN postgresql").into());
         }
-        let wire = WireStream::plain(stream, shared.config.limits.slow_client);
+        let wire = WireStream::plain(stream, port.config.limits.slow_client);
         Ok(Self { wire, end_point: None })
     }
 
-    async fn encrypt(self, shared: &Shared) -> Result<Self, WireError> {
-        Self::handshake(shared, self.wire.agree_to_tls().await?).await
+    async fn encrypt(self, port: &Port) -> Result<Self, WireError> {
+        Self::handshake(port, self.wire.agree_to_tls().await?).await
     }
 
-    async fn handshake(shared: &Shared, stream: TcpStream) -> Result<Self, WireError> {
-        let tls = shared.tls().ok_or(ProtocolError::Startup("TLS is not offered"))?;
+    async fn handshake(port: &Port, stream: TcpStream) -> Result<Self, WireError> {
+        let tls = port.tls.load_full().ok_or(ProtocolError::Startup("TLS is not offered"))?;
         let stream = tls.acceptor.accept(stream).await?;
-        let wire = WireStream::tls(stream, shared.config.limits.slow_client);
+        let wire = WireStream::tls(stream, port.config.limits.slow_client);
         Ok(Self { wire, end_point: tls.end_point.clone() })
     }
 }
@@ -235,161 +222,48 @@ fn options(text: &str) -> Result<Vec<(String, String)>, SqlError> {
     Ok(settings)
 }
 
-/// Asks who it is and begins a session. The inner error is the client's to know.
+/// Authenticates and authorizes the client. The inner error is the client's to know.
 async fn admit(
-    shared: &Arc<Shared>,
+    port: &Arc<Port>,
     entrance: &mut Entrance,
     minor: u16,
     wishes: Wishes,
-) -> Result<Result<(Admitted, Place), Refusal>, WireError> {
+) -> Result<Result<Login, SqlError>, WireError> {
     if minor > 0 || !wishes.unknown.is_empty() {
         let unknown: Vec<&str> = wishes.unknown.iter().map(String::as_str).collect();
         encode::negotiate_protocol(&mut entrance.wire.output, &unknown);
     }
-    let authenticated = authenticate(shared, entrance, &wishes.user).await?;
+    let authenticated = authenticate(port, entrance, &wishes.user).await?;
     let user = match authenticated {
         Ok(user) => user,
         Err(error) => {
-            count(&shared.statistics.counters.logins_failed);
-            return Ok(Err(error.into()));
+            count(&port.statistics.counters.logins_failed);
+            return Ok(Err(error));
         }
     };
     // Only now, so that strangers take no places of those who may connect.
-    let Some(place) = shared.place(&user.name) else {
-        count(&shared.statistics.counters.connections_refused);
-        return Ok(Err(SqlError::new(
-            SqlState::TOO_MANY_CONNECTIONS,
-            "sorry, too many clients already",
-        )
-        .into()));
+    let Some(place) = port.place(&user.name) else {
+        count(&port.statistics.counters.connections_refused);
+        let message = "sorry, too many clients already";
+        return Ok(Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message)));
     };
     if !user.may_use(&wishes.database) {
         let what = format!("permission denied for database \"{}\"", wishes.database);
-        return Ok(Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, what).into()));
+        return Ok(Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, what)));
     }
-    if user.is_of(&wishes.database) {
-        wait_for_place(shared, &wishes.database).await;
-    }
-    if shared.config.postgres.borrow().contains_key(&wishes.database) {
-        return admit_to_server(shared, entrance, wishes, place).await;
-    }
-    let settings = match settings(shared, &user, &wishes) {
-        Ok(settings) => settings,
-        Err(error) => return Ok(Err(error.into())),
-    };
-    let wire = &mut entrance.wire;
-    encode::authentication_ok(&mut wire.output);
-    for (name, value) in settings.reported() {
-        encode::parameter_status(&mut wire.output, name, value);
-    }
-    encode::backend_key(&mut wire.output, place.process(), place.secret());
-    encode::ready(&mut wire.output, Status::Idle);
-    let cancellation: Cancellation = place.cancellation();
-    let process = place.process();
-    let session =
-        Session::new(shared.clone(), user, &wishes.database, settings, process, cancellation);
-    wire.flush().await?;
-    count(&shared.statistics.counters.connections);
-    Ok(Ok((Admitted::Embedded(Box::new(session)), place)))
-}
-
-/// A node that has just started knows users before it knows where their databases are. During
-/// the switch to PostgreSQL, the engine is not known either.
-async fn wait_for_place(shared: &Shared, database: &str) {
-    let (mut here, mut servers) = (shared.config.directory.clone(), shared.config.postgres.clone());
-    let is_known = async {
-        tokio::select! {
-            Ok(_) = here.wait_for(|all| all.databases.get(database).is_some_and(|it| !it.is_paused)) => {}
-            Ok(_) = servers.wait_for(|all| all.contains_key(database)) => {}
-            else => {}
-        }
-    };
-    // The rest of the time is for the server.
-    let _ = timeout(shared.config.limits.startup / 4, is_known).await;
-}
-
-/// Begins a session on the server of a database on PostgreSQL, which greets the client.
-async fn admit_to_server(
-    shared: &Arc<Shared>,
-    entrance: &mut Entrance,
-    wishes: Wishes,
-    place: Place,
-) -> Result<Result<(Admitted, Place), Refusal>, WireError> {
-    let mut settings = wishes.settings;
-    if settings.iter().any(|(name, value)| name == "rung.role" && value == "replica") {
-        // Also where it is the primary that answers.
-        settings.push(("default_transaction_read_only".to_owned(), "on".to_owned()));
-    }
-    let startup = match Startup::new(wishes.user, wishes.database, settings) {
-        Ok(startup) => startup,
-        Err(reserved) => {
-            let error = SqlError::new(SqlState::UNDEFINED_OBJECT, reserved.to_string())
-                .hint("the user and the database belong in the URL, not among the options");
-            return Ok(Err(error.into()));
-        }
-    };
-    let begun = match shared.pool_size(&startup.database) {
-        Some(size) => PooledClient::begin(shared, startup, size, &place)
-            .await
-            .map(|(client, greeting)| (Admitted::Pooled(Box::new(client)), greeting)),
-        None => postgres::begin(shared, startup, &place)
-            .await
-            .map(|(session, greeting)| (Admitted::Postgres(Box::new(session)), greeting)),
-    };
-    match begun {
-        Ok((session, greeting)) => {
-            entrance.wire.output.extend_from_slice(&greeting);
-            entrance.wire.flush().await?;
-            count(&shared.statistics.counters.connections);
-            Ok(Ok((session, place)))
-        }
-        Err(Refused::ByServer(message)) => Ok(Err(Refusal::Message(message))),
-        Err(Refused::ByNode(error)) => Ok(Err(error.into())),
-    }
-}
-
-/// The settings that the session begins with.
-fn settings(shared: &Shared, user: &User, wishes: &Wishes) -> Result<Settings, SqlError> {
-    let database = &wishes.database;
-    let directory = shared.config.directory.borrow().clone();
-    if !directory.databases.contains_key(database) {
-        return Err(match directory.nodes.is_empty() || user.is_of(database) {
-            // Nothing was told to this server yet, or not of this database.
-            true => SqlError::new(SqlState::CANNOT_CONNECT_NOW, "the node is starting up")
-                .hint("connect again in a moment"),
-            false => SqlError::new(
-                SqlState::UNDEFINED_DATABASE,
-                format!("database \"{database}\" does not exist"),
-            ),
-        });
-    }
-    let mut settings = Settings::new(&user.name, user.is_operator);
-    for (name, value) in &wishes.settings {
-        settings.set(name, Some(value))?;
-    }
-    let mut read_level = user.read_level;
-    if settings.value("rung.role") == "replica" {
-        read_level = "session";
-        settings.set("default_transaction_read_only", Some("on"))?;
-        settings.set_fixed("in_hot_standby", "on");
-    }
-    if !settings.values().contains_key("rung.read") && settings.value("rung.read") != read_level {
-        settings.set("rung.read", Some(read_level))?;
-    }
-    settings.keep_as_initial();
-    Ok(settings)
+    Ok(Ok(Login { user, database: wishes.database, settings: wishes.settings, place }))
 }
 
 /// Lets the client prove that it knows the user's password.
 async fn authenticate(
-    shared: &Shared,
+    port: &Port,
     entrance: &mut Entrance,
     name: &str,
-) -> Result<Result<Arc<User>, SqlError>, WireError> {
-    let user = shared.users().get(name);
+) -> Result<Result<Arc<UserRecord>, SqlError>, WireError> {
+    let user = port.logins.load().get(name).cloned();
     let verifier = match &user {
         Some(user) => user.verifier.clone(),
-        None => ScramVerifier::impossible(name, &shared.secret),
+        None => ScramVerifier::impossible(name, &port.secret),
     };
     let Entrance { wire, end_point } = entrance;
     let offered = match end_point {

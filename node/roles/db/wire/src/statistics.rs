@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use rung_postgres::{Completed, Startup};
 use rung_proto::NodeId;
 use rung_proto::trace::{self, TraceId};
 
@@ -33,6 +32,15 @@ pub enum Served {
     ReadPrimary,
     /// From an answer that was kept.
     ReadKept,
+}
+
+/// The statements that have ended since the relay last counted them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Completed {
+    pub statements: u64,
+    pub errors: u64,
+    pub reads: u64,
+    pub writes: u64,
 }
 
 /// Counters since the start, for `/metrics`.
@@ -62,7 +70,7 @@ pub struct Counters {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Atomics {
+pub struct Atomics {
     pub connections: AtomicU64,
     pub connections_refused: AtomicU64,
     pub logins_failed: AtomicU64,
@@ -88,7 +96,7 @@ pub struct StatementStatistics {
 
 /// A statement that has ended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ended<'a> {
+pub struct Ended<'a> {
     pub text: &'a str,
     /// What [`hash_of_normal_form`] makes of the text.
     pub hash: u64,
@@ -119,15 +127,15 @@ pub struct SlowStatement {
 /// What a node counts. Shared by all its connections.
 #[derive(Debug)]
 pub struct Statistics {
-    pub(crate) counters: Atomics,
+    pub counters: Atomics,
     /// By the hash of their texts without constants.
     statements: Mutex<HashMap<u64, StatementStatistics>>,
     slow: Mutex<VecDeque<SlowStatement>>,
     /// None where no statement is logged.
-    pub(crate) slow_from: Option<Duration>,
+    pub slow_from: Option<Duration>,
 }
 
-pub(crate) fn count(counter: &AtomicU64) {
+pub fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -168,12 +176,12 @@ impl Statistics {
         }
     }
 
-    pub(crate) fn served(&self, served: Served) {
+    pub fn served(&self, served: Served) {
         count(&self.counters.served[served as usize]);
     }
 
     /// Counts statements that a PostgreSQL server has executed for a client of this node.
-    pub(crate) fn relayed(&self, done: Completed, reads: Served, of_database: &[AtomicU64; 2]) {
+    pub fn relayed(&self, done: Completed, reads: Served, of_database: &[AtomicU64; 2]) {
         let counters = &self.counters;
         for (counter, count) in [
             (&counters.statements, done.statements),
@@ -190,11 +198,11 @@ impl Statistics {
     }
 
     /// Logs a request to a PostgreSQL server, if it was slow. NUL separates its statements.
-    pub(crate) fn relayed_request(
+    pub fn relayed_request(
         &self,
         texts: &[u8],
         (took, failed): (Duration, bool),
-        startup: &Startup,
+        (database, user): (&str, &str),
         executed_on: Option<NodeId>,
     ) {
         if self.slow_from.is_none_or(|from| took < from) {
@@ -203,7 +211,7 @@ impl Statistics {
         let mut texts =
             Vec::from_iter(String::from_utf8_lossy(texts).split_terminator('\0').map(normal_form));
         texts.dedup();
-        let (joined, Startup { database, user, .. }) = (texts.join("; "), startup);
+        let joined = texts.join("; ");
         let text = cut(&joined, MAX_TEXT);
         self.remember_slow(
             text,
@@ -212,7 +220,7 @@ impl Statistics {
     }
 
     /// A statement has ended.
-    pub(crate) fn statement(&self, ended: &Ended<'_>) {
+    pub fn statement(&self, ended: &Ended<'_>) {
         let Ended { took, failed, .. } = *ended;
         count(&self.counters.statements);
         if failed {
@@ -300,12 +308,12 @@ fn forget_cheapest(statements: &mut HashMap<u64, StatementStatistics>) {
     statements.retain(|_, known| known.total > limit);
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Tells of a statement for a request that is traced.
-pub(crate) fn tell(trace: TraceId, text: &str, began: Instant, node: NodeId, did: &str) {
+pub fn tell(trace: TraceId, text: &str, began: Instant, node: NodeId, did: &str) {
     let took_us = began.elapsed().as_micros() as u64;
     let text = normal_form(text);
     let text = text.trim();
@@ -324,7 +332,7 @@ pub fn normal_form(text: &str) -> String {
 }
 
 /// Tells texts apart that differ in more than constants, without a copy of them.
-pub(crate) fn hash_of_normal_form(text: &str) -> u64 {
+pub fn hash_of_normal_form(text: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     pieces(text, |piece| hasher.write(piece.as_bytes()));
     hasher.finish()
@@ -404,11 +412,7 @@ fn after(bytes: &[u8], from: usize, wanted: &[u8]) -> usize {
 /// The longest part of a text of at most so many bytes that ends with a whole
 /// character.
 pub(crate) fn cut(text: &str, most: usize) -> &str {
-    let mut end = most.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(most)]
 }
 
 /// One past the closing quote of the string or name that begins at `start`. A quote

@@ -89,7 +89,7 @@ impl Pools {
             let new = || Claim::new(budget.equal_share(state.nodes.len()), now);
             let mut claim = previous.remove(id).unwrap_or_else(new);
             let size = claim.resize(budget.share(claim.wanted(), &others), unreleased);
-            let load = server.resize_pools(database, *kind, Some(size));
+            let load = server.proxy.resize_pools(database, *kind, Some(size));
             claim.record(load.peak, budget.max_share, now);
             if let wanted @ 1.. = claim.wanted() {
                 let (database, kind) = id.clone();
@@ -98,7 +98,7 @@ impl Pools {
             self.claims.insert(id.clone(), claim);
         }
         for (database, kind) in previous.into_keys() {
-            server.resize_pools(&database, kind, None);
+            server.proxy.resize_pools(&database, kind, None);
         }
         demands
     }

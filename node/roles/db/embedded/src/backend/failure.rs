@@ -67,7 +67,9 @@ impl From<ShardError> for Failure {
                     .hint("the token predates a recovery of the database; run RESET rung.token");
                 return Failure::WrongGeneration(Box::new(error));
             }
-            ShardError::OutcomeUnknown => return Failure::Unknown(Box::new(outcome_unknown())),
+            ShardError::OutcomeUnknown => {
+                return Failure::Unknown(Box::new(SqlError::outcome_unknown()));
+            }
             ShardError::Refused(error) => return Failure::Sql(error),
             ShardError::Changed => {
                 let error = SqlError::new(SqlState::SERIALIZATION_FAILURE, message).hint(
@@ -85,15 +87,6 @@ impl From<ShardError> for Failure {
         };
         Failure::sql(state, message)
     }
-}
-
-pub fn outcome_unknown() -> SqlError {
-    SqlError::new(
-        SqlState::OUTCOME_UNKNOWN,
-        "the outcome is unknown: the primary of the database was lost before it responded; the \
-         request may have committed or may still commit",
-    )
-    .hint("check whether it committed before you retry")
 }
 
 /// The transaction is gone with the primary that it was open at.

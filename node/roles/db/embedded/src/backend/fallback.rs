@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use rung_db_wire::Cancellation;
 use rung_shard::Cancel;
 use rung_sql::Context;
 
-use super::{Backend, Bounds, Cancellation, Level, Operation};
-use crate::spread::internal_call;
+use super::{Backend, Bounds, Level, Operation, internal_call};
 
 /// How long a read waits for a primary. A failover takes less.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(3);

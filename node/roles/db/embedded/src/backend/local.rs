@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rung_db_wire::Spool;
+use rung_db_wire::statistics::hash_of_normal_form;
 use rung_proto::NodeId;
 use rung_shard::{CopyState, ReadLevel, ReadTransaction, Shard, ShardError, Token, Verdict};
 use rung_shard::{Length, Part, Trial, Turn, WriteTransaction};
@@ -14,10 +16,9 @@ use rung_sql::{Context, CopyIn, Executor, Kind, Scope, SqlError, SqlState};
 use super::{Answer, Bounds, Call, Failure, Level, Open, Operation};
 use crate::activity;
 use crate::advisory::HeldLocks;
-use crate::rows::{Rows, Spool};
-use crate::server::Shared;
-use crate::session::Freshness;
-use crate::statistics::hash_of_normal_form;
+use crate::rows::Rows;
+use crate::settings::Freshness;
+use crate::shared::Shared;
 
 /// The transaction that a session has open.
 enum Transaction {

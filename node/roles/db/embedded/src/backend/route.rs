@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use rung_db_wire::Cancellation;
+use rung_db_wire::statistics::{Served, count};
 use rung_proto::NodeId;
 use rung_shard::{Cancel, Directory, ShardError, ShardPlace};
 use rung_sql::advisory::LockLife;
 use rung_sql::{SqlError, SqlState};
 use tokio::sync::watch;
 
-use super::failure::{locks_lost, outcome_unknown, transaction_lost};
+use super::failure::{locks_lost, transaction_lost};
 use super::fallback::Outage;
-use super::{Answer, Bounds, Cancellation, Failure, Level, LocalSession, Open, Operation};
+use super::{Answer, Bounds, Failure, Level, LocalSession, Open, Operation, internal_call};
 use crate::link::Link;
-use crate::server::Shared;
-use crate::spread::internal_call;
-use crate::statistics::{Served, count};
+use crate::shared::Shared;
 use crate::users::Mark;
 
 /// Between two looks for a primary, when nothing announces one.
@@ -66,7 +66,7 @@ impl Backend {
         cancellation: Cancellation,
     ) -> Self {
         Self {
-            directory: shared.config.directory.clone(),
+            directory: shared.directory.clone(),
             shared,
             database: database.to_owned(),
             mark,
@@ -351,7 +351,7 @@ impl Backend {
                 Failure::NotDone { why, primary } => (why, primary),
                 Failure::TooFarBehind => (Box::new(Failure::TooFarBehind.into_error()), None),
                 Failure::Unknown(_) if operation.is_repeatable() => {
-                    (Box::new(outcome_unknown()), None)
+                    (Box::new(SqlError::outcome_unknown()), None)
                 }
                 failure => return Err(failure),
             };

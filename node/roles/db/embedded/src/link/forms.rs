@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::answers::{AnswerForm, FailureForm};
-use crate::backend::{Call, Failure, Level, Open, Operation};
-use crate::spread::database_of;
+use crate::backend::{Call, Failure, Level, Open, Operation, database_of};
 
 /// How a stream begins.
 #[derive(Serialize, Deserialize)]

@@ -4,10 +4,10 @@
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use quinn::ReadError;
+use rung_db_wire::MAX_MESSAGE;
 use rung_transport::{MeshStream, OVER_LIMIT};
 
 use super::CODE_REFUSED;
-use crate::wire::MAX_MESSAGE;
 
 /// Bytes of length and kind.
 const HEAD: usize = 5;

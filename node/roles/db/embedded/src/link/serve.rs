@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use lru::LruCache;
+use rung_db_wire::statistics::count;
 use rung_shard::Cancel;
 use rung_sql::{SqlError, SqlState, Statement};
 use rung_transport::{MeshStream, PeerIdentity};
@@ -16,8 +17,7 @@ use super::forms::{CallForm, CallForms, Header, Purpose, Request, split_deadline
 use super::frames::{FrameError, Frames, Kind};
 use super::{CODE_ENDED, CODE_REFUSED};
 use crate::backend::{Answer, Bounds, Call, Failure, LocalSession, Operation};
-use crate::server::Shared;
-use crate::statistics::count;
+use crate::shared::Shared;
 
 /// Parsed statements that a session keeps: it sends the same ones again.
 const PARSED: NonZeroUsize = NonZeroUsize::new(64).expect("it is not zero");
@@ -27,12 +27,7 @@ const MAX_PARSED: usize = 16 * 1024;
 const PIECE: usize = 256 * 1024;
 
 /// Serves a stream that another node has opened.
-pub(crate) async fn serve(
-    shared: Arc<Shared>,
-    peer: PeerIdentity,
-    header: Bytes,
-    mut stream: MeshStream,
-) {
+pub async fn serve(shared: Arc<Shared>, peer: PeerIdentity, header: Bytes, mut stream: MeshStream) {
     match Header::decode(&header).map(|header| header.purpose) {
         Some(Purpose::Cancel { process, secret }) => {
             shared.cancel_here(process, secret);

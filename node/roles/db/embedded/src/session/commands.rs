@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rung_db_wire::Severity;
 use rung_shard::Token;
 use rung_sql::{
     Description, Discard, Formats, Kind, Parameters, PgType, ResultColumn, RowSink, SessionCommand,
@@ -11,11 +12,10 @@ use rung_sql::{
 };
 
 use super::prepared::{Prepared, Progress};
-use super::settings::isolation_name;
 use super::transaction::{Opened, Phase};
 use super::{Arguments, Outcome, Portal, Session, Surroundings};
 use crate::rows::Rows;
-use crate::wire::Severity;
+use crate::settings::isolation_name;
 
 /// A database has had so many shards at most.
 const MOST_TOKENS: usize = 64;

@@ -1,11 +1,11 @@
 //! BEGIN, COMMIT, ROLLBACK and savepoints.
 
+use rung_db_wire::Severity;
 use rung_sql::{Control, SqlError, SqlState, TransactionModes};
 
 use super::transaction::{Opened, Phase};
 use super::{Outcome, Session};
 use crate::backend::Operation;
-use crate::wire::Severity;
 
 impl Session {
     pub(super) async fn control(&mut self, control: &Control) -> Result<Outcome, SqlError> {

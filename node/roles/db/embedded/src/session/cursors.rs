@@ -192,7 +192,7 @@ mod tests {
     use rung_sql::RowSink;
 
     use super::*;
-    use crate::rows::Spool;
+    use rung_db_wire::Spool;
 
     fn cursor(count: u8, scroll: bool) -> Cursor {
         let mut rows = Rows::new(&Spool::new(std::env::temp_dir(), 1 << 20, 1 << 20));

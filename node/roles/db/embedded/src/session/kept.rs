@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use rung_db_wire::Key;
+use rung_db_wire::statistics::Served;
 use rung_shard::Token;
 use rung_sql::{Context, SqlError, SqlState};
 
 use super::Session;
 use crate::backend::{Answer, Call, Level, Operation};
-use crate::kept::{Kept, Key, News};
-use crate::statistics::Served;
+use crate::kept::{Kept, News, key_of};
 
 /// How old the news of a database's writes may be.
 const MOMENT: Duration = Duration::from_millis(100);
@@ -34,7 +35,7 @@ impl Session {
             let level = self.level();
             return self.perform(Operation::Read { call, level }).await;
         }
-        let key = Key::of(&call);
+        let key = key_of(&call);
         if let Some(answer) = self.kept(&key, time, began).await {
             return Ok(answer);
         }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use rung_db_wire::Severity;
+use rung_db_wire::statistics::{Ended, Served, hash_of_normal_form, tell};
 use rung_proto::trace::TraceId;
 use rung_sql::{
     AdvisoryUse, CopyCommand, CopyDirection, CopyFormat, Description, Kind, SessionCommand,
@@ -13,10 +15,9 @@ use rung_sql::{
 
 use super::control::failed;
 use super::transaction::{Opened, Phase};
-use super::{Arguments, Freshness, Outcome, Session, Surroundings, is_replica};
+use super::{Arguments, Outcome, Session, Surroundings, is_replica};
 use crate::backend::{Answer, Call, Level, Open, Operation};
-use crate::statistics::{Ended, Served, hash_of_normal_form, tell};
-use crate::wire::Severity;
+use crate::settings::Freshness;
 
 impl Session {
     /// Executes one statement. After an error the transaction that it belongs to

@@ -1,10 +1,10 @@
 //! Where a session is between BEGIN and COMMIT. Pure: it says what must be done at
 //! the database and does none of it.
 
+use rung_db_wire::Status;
 use rung_sql::{Isolation, SqlError, SqlState, TransactionModes};
 
-use super::settings::Settings;
-use crate::wire::Status;
+use crate::settings::Settings;
 
 /// Savepoints that a transaction may have at a time.
 const MAX_SAVEPOINTS: usize = 1000;

@@ -1,7 +1,6 @@
 //! What Rung itself asks of shards.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,25 +14,6 @@ use crate::rows::Rows;
 
 /// Bytes that are read of one answer.
 const MOST: usize = 256 << 20;
-
-/// The schemas of databases that are spread, as sessions of this node last heard of them.
-#[derive(Default)]
-pub(crate) struct Catalogs(Mutex<HashMap<String, Arc<Catalog>>>);
-
-impl Catalogs {
-    pub fn get(&self, database: &str) -> Option<Arc<Catalog>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(database).cloned()
-    }
-
-    pub fn keep(&self, database: &str, catalog: &Arc<Catalog>) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.insert(database.to_owned(), Arc::clone(catalog));
-    }
-
-    pub fn forget(&self, database: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(database);
-    }
-}
 
 /// The same statement, asked by Rung itself.
 pub(crate) fn internal(call: &Call) -> Arc<Call> {

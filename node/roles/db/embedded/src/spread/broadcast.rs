@@ -185,7 +185,7 @@ impl Hands {
                 } else {
                     self.shard(to).close_transaction().await;
                     let mut keeper =
-                        ShardKeeper::of(Arc::clone(&self.shared), &self.database, source);
+                        ShardKeeper::new(Arc::clone(&self.shared), &self.database, source);
                     let _ = Box::pin(keeper.hand_over((first, last, to), base, rows)).await;
                 }
             }

@@ -10,12 +10,12 @@ use futures_util::future::join_all;
 use rung_sql::sharding::{
     Gather, Gathering, Given, SCHEMA_NOTICE, SLOTS, Scratch, SlotSet, gathering, read_catalog,
 };
-use rung_sql::{Catalog, Context, Kind, SqlError, SqlState, parse};
+use rung_sql::{Catalog, Context, Kind, SqlError, SqlState};
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::asking::{fields, messages};
 use super::{Hands, LOOK, PATIENCE, elsewhere};
-use crate::backend::{Answer, Backend, Call, Level, Open, Operation};
+use crate::backend::{Answer, Backend, Call, Level, Open, Operation, internal_call};
 use crate::rows::Rows;
 
 /// `DataRow` messages of one table, from each shard that was read.
@@ -271,13 +271,6 @@ impl Hands {
         }
         Err(error)
     }
-}
-
-/// A statement of Rung's own, without parameters.
-pub(crate) fn internal_call(text: &str, context: &Context) -> Result<Arc<Call>, SqlError> {
-    let (types, parameters, formats) = Default::default();
-    let context = Context { is_internal: true, ..context.clone() };
-    Ok(Arc::new(Call { statement: parse(text)?.remove(0), types, parameters, formats, context }))
 }
 
 /// Whether the answers are about every slot once: some may have been on their way.

@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rung_db_wire::Cancellation;
 use rung_sql::sharding::coordination::{RangeWanted, Request};
 use rung_sql::sharding::{PARCEL_HEAD, ShareReport, SlotSet, Spread, spread_of};
 use rung_sql::{Context, SqlError, SqlState};
@@ -21,9 +22,8 @@ use super::asking::{
 };
 use super::shard_name;
 use super::unique::{ValueLocks, covers_all};
-use crate::backend::{Backend, Cancellation, Operation};
-use crate::server::{Server, Shared};
-use crate::session::micros_since_2000;
+use crate::backend::{Backend, Operation, micros_since_2000};
+use crate::shared::Shared;
 use crate::users::Mark;
 
 const DEFAULT_PARCEL_BYTES: usize = 256 << 10;
@@ -61,11 +61,7 @@ pub struct ShardKeeper {
 }
 
 impl ShardKeeper {
-    pub fn new(server: &Server, database: &str, shard: u16) -> Self {
-        Self::of(server.shared(), database, shard)
-    }
-
-    pub(super) fn of(shared: Arc<Shared>, database: &str, shard: u16) -> Self {
+    pub fn new(shared: Arc<Shared>, database: &str, shard: u16) -> Self {
         Self {
             shared,
             database: database.to_owned(),

@@ -9,8 +9,7 @@ use rung_sql::sharding::{Drawn, Given, OneRow, declares_composite_key, key_chang
 
 use super::Hands;
 use super::asking::{fields, value};
-use super::gathering::internal_call;
-use crate::backend::{Answer, Call, Operation};
+use crate::backend::{Answer, Call, Operation, internal_call};
 
 /// The first format in which every node computes slots of composite keys.
 const COMPOSITE_KEYS_SINCE: u32 = 8;

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use rung_db_wire::Cancellation;
 use rung_sql::sharding::{Advice, Seen, Spread, advise, comment_with, slot_of_key, spread_of};
 use rung_sql::{Catalog, Context, Formats, Parameters, RelationKind, SqlError, SqlState, parse};
 
 use super::{Hands, asking};
-use crate::backend::{Call, Cancellation, Operation};
-use crate::server::Server;
+use crate::backend::{Call, Operation};
+use crate::shared::Shared;
 
 /// Works on one database.
 pub struct Operator {
@@ -20,12 +21,12 @@ pub struct Operator {
 impl Operator {
     /// # Errors
     /// When nobody may use the database.
-    pub fn new(server: &Server, database: &str) -> Result<Self, SqlError> {
-        let shared = server.shared();
-        let user = shared.users().get(database).ok_or_else(|| {
+    pub fn new(shared: Arc<Shared>, database: &str) -> Result<Self, SqlError> {
+        if !shared.logins.load().contains_key(database) {
             let what = format!("database \"{database}\" does not exist");
-            SqlError::new(SqlState::UNDEFINED_DATABASE, what)
-        })?;
+            return Err(SqlError::new(SqlState::UNDEFINED_DATABASE, what));
+        }
+        let user = shared.users.get(database);
         let hands = Hands::new(shared, user, database, Cancellation::default());
         Ok(Self { hands, context: Context::new(database, database) })
     }

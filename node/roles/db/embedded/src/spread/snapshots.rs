@@ -14,9 +14,9 @@ use futures_util::future::join_all;
 use rung_shard::{Token, Writes};
 use rung_sql::{Context, SqlError, SqlState};
 
-use super::gathering::{covers_all_slots, internal_call};
+use super::gathering::covers_all_slots;
 use super::{Hands, LOOK, PATIENCE, shard_name};
-use crate::backend::{Answer, Backend, Call, Level, Open, Operation};
+use crate::backend::{Answer, Backend, Call, Level, Open, Operation, internal_call};
 
 /// How long one shard's writer is waited for while those of others are locked. It also breaks
 /// deadlocks between two transactions that each wait for the other's shard.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_db_wire::Cancellation;
 use rung_sql::sharding::coordination::{
     Checks, Coordination, Datum, OnConflict, Probed, Request, UniqueValues, may_be_moot,
 };
@@ -17,8 +18,8 @@ use rung_sql::{Context, SqlError, SqlState};
 use super::asking::{alone, request, request_call, response, statement_call, within};
 use super::writing::{coordinated, try_again};
 use super::{Hands, LOOK};
-use crate::backend::{Answer, Backend, Call, Cancellation, Operation};
-use crate::server::Shared;
+use crate::backend::{Answer, Backend, Call, Operation};
+use crate::shared::Shared;
 
 /// The first number of the advisory lock on a whole key. Those on values add the key's OID.
 const LOCK_CLASS: u32 = 0x5255_4e47;

@@ -12,7 +12,7 @@ use super::broadcast::Broadcast;
 use super::unique::ValueLocks;
 use super::{Hands, LOOK, Retries, moved_away};
 use crate::backend::{Answer, Backend, Call, Open, Operation};
-use crate::server::Shared;
+use crate::shared::Shared;
 
 /// The format of clusters whose nodes coordinate writes between shards.
 const COORDINATION_SINCE: u32 = 8;

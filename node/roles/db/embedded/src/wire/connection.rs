@@ -3,84 +3,94 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use rung_db_wire::{
+    Admitted, Cancellation, Header, Login, Message, Severity, Status, Target, WireError,
+    WireStream, encode,
+};
 use rung_sql::{SqlError, SqlState};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::encode::{self, Severity, Status};
-use super::engine_switch::EngineSwitch;
-use super::frontend::{Header, Message, Target};
-use super::parse;
-use super::startup::{self, Admitted, Started};
-use super::stream::{WireError, WireStream};
-use crate::backend::Cancellation;
-use crate::postgres;
+use super::engine_switch::{EngineSwitch, Moved};
+use super::{parse, row_description};
 use crate::rows::Rows;
-use crate::server::Shared;
 use crate::session::{Arguments, Outcome, Session, Surroundings};
-use crate::statistics::count;
-use crate::unfinished::Entry;
+use crate::settings::Settings;
+use crate::shared::Shared;
 
 /// A message over that size waits for room among all large messages of the node.
 const LARGE: usize = 1024 * 1024;
 /// What is copied from a result to the output at once.
 const PIECE: usize = 32 * 1024;
 
-/// Serves a client from its first byte to its last.
-pub(crate) async fn serve(
+/// Begins a session, and returns it with its greeting.
+///
+/// # Errors
+/// The database is unknown or a setting is invalid.
+pub fn admit(
     shared: Arc<Shared>,
-    stream: TcpStream,
-    mut entry: Entry,
-    require_tls: bool,
-) {
-    let limit = shared.config.limits.startup;
-    // In a box, so that a connection that was let in is small.
-    let started = Box::pin(startup::start(&shared, stream, require_tls));
-    let started = tokio::select! {
-        started = tokio::time::timeout(limit, started) => started,
-        () = entry.put_out() => {
-            count(&shared.statistics.counters.connections_refused);
-            return;
-        }
-    };
-    drop(entry);
-    let started = match started {
-        Ok(Ok(Some(started))) => started,
-        Ok(Ok(None)) => return,
-        Ok(Err(error)) => {
-            tracing::debug!(role = "db", %error, "a client handshake failed");
-            return;
-        }
-        Err(_) => {
-            tracing::debug!(role = "db", "a client handshake timed out");
-            return;
-        }
-    };
-    let Started { wire, session, place } = started;
-    let session = match session {
-        Admitted::Embedded(session) => *session,
-        Admitted::Pooled(client) => return Box::pin(client.serve(wire, &place)).await,
-        Admitted::Postgres(session) => {
-            return postgres::serve(&shared, wire, *session, &place).await;
-        }
-    };
-    let (shutdown, canceled) = (shared.shutdown.subscribe(), place.cancellation().listen());
-    let switch = EngineSwitch::new(&shared, session.database());
-    let mut connection = Connection {
-        shared,
-        wire,
-        session,
-        shutdown,
-        canceled,
-        switch,
-        is_between_transactions: true,
-        skipping: false,
-        described: None,
-    };
-    let ended = connection.run().await;
-    connection.end(ended).await;
-    drop(place);
+    login: Login,
+    moved: Moved,
+) -> Result<(Admitted, BytesMut), SqlError> {
+    let (settings, mut greeting) = (settings(&shared, &login)?, BytesMut::new());
+    encode::authentication_ok(&mut greeting);
+    for (name, value) in settings.reported() {
+        encode::parameter_status(&mut greeting, name, value);
+    }
+    login.place.encode_key(None, &mut greeting);
+    encode::ready(&mut greeting, Status::Idle);
+    let (session, place) = (Session::new(shared.clone(), &login, settings), login.place);
+    let serve: Admitted = Box::new(move |wire| {
+        let mut connection = Connection {
+            shutdown: shared.shutdown.subscribe(),
+            canceled: place.cancellation().listen(),
+            switch: EngineSwitch::new(&shared, session.database(), moved),
+            shared,
+            wire,
+            session,
+            is_between_transactions: true,
+            skipping: false,
+            described: None,
+        };
+        Box::pin(async move {
+            let ended = connection.run().await;
+            connection.end(ended).await;
+            drop(place);
+        })
+    });
+    Ok((serve, greeting))
+}
+
+/// The settings that the session begins with.
+fn settings(shared: &Shared, login: &Login) -> Result<Settings, SqlError> {
+    let Login { user, database, .. } = login;
+    let directory = shared.directory.borrow().clone();
+    if !directory.databases.contains_key(database) {
+        return Err(match directory.nodes.is_empty() || user.is_of(database) {
+            // Nothing was told to this server yet, or not of this database.
+            true => SqlError::new(SqlState::CANNOT_CONNECT_NOW, "the node is starting up")
+                .hint("connect again in a moment"),
+            false => SqlError::new(
+                SqlState::UNDEFINED_DATABASE,
+                format!("database \"{database}\" does not exist"),
+            ),
+        });
+    }
+    let mut settings = Settings::new(&user.name, user.is_operator);
+    for (name, value) in &login.settings {
+        settings.set(name, Some(value))?;
+    }
+    let mut read_level = user.read_level;
+    if settings.value("rung.role") == "replica" {
+        read_level = "session";
+        settings.set("default_transaction_read_only", Some("on"))?;
+        settings.set_fixed("in_hot_standby", "on");
+    }
+    if !settings.values().contains_key("rung.read") && settings.value("rung.read") != read_level {
+        settings.set("rung.read", Some(read_level))?;
+    }
+    settings.keep_as_initial();
+    Ok(settings)
 }
 
 /// A client's connection.
@@ -303,7 +313,7 @@ impl Connection {
         match outcome {
             Outcome::Empty => encode::empty_query(&mut self.wire.output),
             Outcome::Rows { rows, tag } => {
-                encode::row_description(&mut self.wire.output, &rows.columns);
+                row_description(&mut self.wire.output, &rows.columns);
                 self.complete_rows(&rows, &tag).await?;
             }
             Outcome::CopyOut { rows, tag, binary, columns } => {

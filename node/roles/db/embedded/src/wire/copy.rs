@@ -1,12 +1,10 @@
 //! The data of COPY, which is passed on in pieces in both directions.
 
 use bytes::BytesMut;
+use rung_db_wire::{Header, Message, WireError, encode};
 use rung_sql::{SqlError, SqlState};
 
 use super::connection::{Connection, End};
-use super::encode;
-use super::frontend::{Header, Message};
-use super::stream::WireError;
 use crate::rows::Rows;
 
 /// Data is handed to the executor in pieces of about that size.

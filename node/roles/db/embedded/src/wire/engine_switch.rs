@@ -1,6 +1,7 @@
 //! Holds the sessions of an embedded database between transactions while it moves to PostgreSQL,
 //! and closes them at the switch.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,32 +9,32 @@ use rung_shard::Directory;
 use rung_sql::SqlError;
 use tokio::sync::watch;
 
-use crate::postgres::PostgresPlaces;
-use crate::server::Shared;
+use crate::shared::Shared;
 
 /// A node that is cut off never learns of the end of a pause. The primary's fence then decides.
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 /// The two engines do not publish the switch at the same instant.
 const PUBLISH_DELAY: Duration = Duration::from_secs(1);
 
+/// Completes once the database is on PostgreSQL.
+pub type Moved = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
 pub(super) struct EngineSwitch {
     database: Arc<str>,
     embedded: watch::Receiver<Arc<Directory>>,
-    postgres: watch::Receiver<Arc<PostgresPlaces>>,
+    moved: Moved,
 }
 
 impl EngineSwitch {
-    pub fn new(shared: &Shared, database: Arc<str>) -> Self {
-        let mut embedded = shared.config.directory.clone();
+    pub fn new(shared: &Shared, database: Arc<str>, moved: Moved) -> Self {
+        let mut embedded = shared.directory.clone();
         embedded.mark_changed();
-        Self { database, embedded, postgres: shared.config.postgres.clone() }
+        Self { database, embedded, moved }
     }
 
-    /// Returns once the database is on PostgreSQL.
+    /// Returns once the database is on PostgreSQL. The connection must then close.
     pub async fn happened(&mut self) -> SqlError {
-        if self.postgres.wait_for(|all| all.contains_key(&*self.database)).await.is_err() {
-            return std::future::pending().await;
-        }
+        (&mut self.moved).await;
         SqlError::moved_to_postgres()
     }
 

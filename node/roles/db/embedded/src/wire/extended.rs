@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rung_db_wire::{Bind, HEADER, Target, encode};
 use rung_sql::{Description, Formats, Kind, Parameters, PgType, SqlError, SqlState};
 
 use super::connection::{Connection, End, slice};
-use super::encode;
-use super::frontend::{Bind, HEADER, Target};
 use super::parse;
+use super::row_description;
 use crate::rows::RowCursor;
 use crate::session::{Arguments, Outcome, Phase, Progress, Surroundings};
 
@@ -118,12 +118,12 @@ impl Connection {
 
     async fn describe_portal(&mut self, name: &str) -> Result<(), SqlError> {
         if let Some(columns) = self.session.cursor_columns(name) {
-            encode::row_description(&mut self.wire.output, columns);
+            row_description(&mut self.wire.output, columns);
             return Ok(());
         }
         let portal = self.session.portal(name)?;
         if let Progress::Suspended(cursor) = &portal.progress {
-            encode::row_description(&mut self.wire.output, &cursor.rows.columns);
+            row_description(&mut self.wire.output, &cursor.rows.columns);
             return Ok(());
         }
         let prepared = portal.prepared.clone();
@@ -147,7 +147,7 @@ impl Connection {
     fn tell_columns(&mut self, described: &Description) {
         match described.columns.as_slice() {
             [] => encode::no_data(&mut self.wire.output),
-            columns => encode::row_description(&mut self.wire.output, columns),
+            columns => row_description(&mut self.wire.output, columns),
         }
     }
 
@@ -220,7 +220,7 @@ impl Connection {
         if tell_columns {
             match &outcome {
                 Outcome::Rows { rows, .. } => {
-                    encode::row_description(&mut self.wire.output, &rows.columns);
+                    row_description(&mut self.wire.output, &rows.columns);
                 }
                 _ => encode::no_data(&mut self.wire.output),
             }

@@ -36,7 +36,7 @@ const CHECKPOINT: Duration = Duration::from_secs(5);
 /// How long nodes may take to hear that a primary ends, and their clients to end their
 /// transactions.
 const TOLD: Duration = Duration::from_millis(200);
-pub(crate) const LAST_CHANCE: Duration = Duration::from_secs(1);
+pub const LAST_CHANCE: Duration = Duration::from_secs(1);
 
 pub struct Life {
     config: ServerConfig,

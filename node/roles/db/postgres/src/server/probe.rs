@@ -10,7 +10,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use crate::Problem;
 
 /// The name under which such sessions are known at the server. They are no clients.
-pub(crate) const PROBE: &str = "rung";
+pub const PROBE: &str = "rung";
 /// A server that does not answer by then is as good as gone.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// What a primary has on its disk, or a copy shows to those who read.

@@ -1,10 +1,11 @@
 //! Follows a server's responses on their way to a client.
 
-use crate::proxy::memory::Memory;
-use crate::proxy::memory::pooled::ServerState;
-use crate::server::wire::{
+use rung_postgres::wire::{
     CancelKey, HEADER, MAX_READ, Malformed, UNSURE, error_code, header, is_one_request,
 };
+
+use crate::protocol::memory::Memory;
+use crate::protocol::memory::pooled::ServerState;
 
 /// Follows what a server sends, as it comes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -94,8 +95,8 @@ impl Answers {
 /// matter.
 pub fn parse_any(bytes: &[u8]) {
     let _ = (CancelKey::decode(bytes), error_code(bytes));
-    crate::citus::parse_any(bytes);
-    crate::proxy::sharded::parse_any(bytes);
+    rung_postgres::citus::parse_any(bytes);
+    crate::protocol::sharded::parse_any(bytes);
     let answers = |size: usize| {
         let (mut answers, mut memory) = (Answers::default(), Memory::default());
         let (mut input, mut passed) = (Vec::new(), 0);
@@ -136,7 +137,7 @@ pub fn parse_any(bytes: &[u8]) {
         let Ok(taken) = Answers::default().take(part, &mut pooled) else { break };
         pooled.edited(&part[..taken.length]);
     }
-    crate::proxy::memory::routed::parse_any(bytes);
+    crate::protocol::memory::routed::parse_any(bytes);
     let all = bytes.len().max(1);
     assert_eq!(answers(all).ok(), answers(3).ok());
     assert_eq!(requests(all).ok(), requests(3).ok());

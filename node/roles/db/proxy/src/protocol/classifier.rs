@@ -12,7 +12,7 @@ use std::ops::{BitOr, BitOrAssign};
 pub use traces::{REPORTED, Tie, Trace, is_plain_setting, traces};
 pub use uses::{Key, Usage, Uses, names_clock};
 
-pub use crate::server::words::{Words, is, is_any, unquoted};
+pub use rung_postgres::words::{Words, is, is_any, unquoted};
 
 /// A set of possible effects. `catalog.sql` uses the same numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -1,14 +1,13 @@
 //! A connection whose responses the node reads itself.
 
 use bytes::BytesMut;
+use rung_postgres::wire::{HEADER, Startup, header, messages, put};
+use rung_postgres::{Connection, PROBE};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::reads::Reason;
-use crate::proxy::memory::pooled::{execute, parse};
-use crate::proxy::session::{Begun, log_in};
-use crate::server::cluster::Connection;
-use crate::server::probe::PROBE;
-use crate::server::wire::{HEADER, Startup, header, messages, put};
+use crate::protocol::memory::pooled::{execute, parse};
+use crate::protocol::session::{Begun, log_in};
 
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 const MAX_ROWS_BYTES: usize = 256 << 20;

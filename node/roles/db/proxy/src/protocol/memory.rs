@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use rung_db_wire::statistics::Completed;
+use rung_postgres::quoted;
+use rung_postgres::wire::{HEADER, Malformed, header, put, split};
 
-use crate::proxy::classifier::{REPORTED, Tie, Trace, traces};
-use crate::proxy::relay::End;
-use crate::proxy::told::Told;
-use crate::server::sql::quoted;
-use crate::server::wire::{HEADER, Malformed, header, put, split};
+use crate::protocol::classifier::{REPORTED, Tie, Trace, traces};
+use crate::protocol::relay::End;
+use crate::protocol::told::Told;
 
 mod outcome;
 mod parameters;
@@ -114,7 +115,7 @@ pub struct Memory {
     writes: bool,
     /// A transaction that has written has ended.
     pub has_written: bool,
-    pub ended: timing::Completed,
+    pub ended: Completed,
     pub timing: timing::Timing,
     /// Something of the server is on its way to the client.
     pub is_telling: bool,
@@ -161,7 +162,7 @@ impl Default for Memory {
             is_over: false,
             writes: false,
             has_written: false,
-            ended: timing::Completed::default(),
+            ended: Completed::default(),
             timing: timing::Timing::default(),
             is_telling: false,
             told: None,

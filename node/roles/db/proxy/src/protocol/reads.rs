@@ -11,9 +11,9 @@ mod index;
 mod replica;
 
 pub use index::{IndexSession, ReadIndex};
-pub use replica::{ReplicaSession, Response, session_defaults};
+pub use replica::{ReplicaSession, session_defaults};
 
-pub use crate::proxy::memory::routed::Read;
+pub use crate::protocol::memory::routed::Read;
 
 /// Why a request runs on the primary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]

@@ -10,17 +10,16 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
+use rung_postgres::{LAST_CHANCE, when_woken};
 use rung_runtime::{Activity, ActivityGuard};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
 
-use crate::failover::life::LAST_CHANCE;
-use crate::proxy::answers::{Answers, Stop};
-use crate::proxy::classifier::Tie;
-use crate::proxy::memory::Memory;
-use crate::proxy::spared::{Shelf, Spared};
-use crate::proxy::told::Told;
-use crate::server::when_woken::when_woken;
+use crate::protocol::answers::{Answers, Stop};
+use crate::protocol::classifier::Tie;
+use crate::protocol::memory::Memory;
+use crate::protocol::spared::{Shelf, Spared};
+use crate::protocol::told::Told;
 
 /// How much is passed on at once.
 const PIECE: usize = 16 * 1024;

@@ -3,17 +3,17 @@
 use std::io;
 
 use bytes::BytesMut;
+use rung_postgres::Connection;
+use rung_postgres::wire::{CancelKey, HEADER, Startup, error_code, header};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::proxy::answers::Answers;
-use crate::proxy::catalog::CatalogCache;
-use crate::proxy::classifier::{Effects, Tie};
-use crate::proxy::link::Link;
-use crate::proxy::memory::Memory;
-use crate::proxy::reads::Reason;
-use crate::proxy::relay::Relay;
-use crate::server::cluster::Connection;
-use crate::server::wire::{CancelKey, HEADER, Startup, error_code, header};
+use crate::protocol::answers::Answers;
+use crate::protocol::catalog::CatalogCache;
+use crate::protocol::classifier::{Effects, Tie};
+use crate::protocol::link::Link;
+use crate::protocol::memory::Memory;
+use crate::protocol::reads::Reason;
+use crate::protocol::relay::Relay;
 
 /// What a server says before a session begins is shorter, in bytes.
 const MAX_GREETING: usize = 1024 * 1024;

@@ -16,13 +16,12 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Buf;
 use futures_util::future::BoxFuture;
+use rung_postgres::Connection;
+use rung_postgres::wire::{Malformed, Startup};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::catalog::{Catalog, CatalogCache};
 use protocol::Protocol;
-
-use crate::server::cluster::Connection;
-use crate::server::wire::{Malformed, Startup};
 
 const CHUNK_BYTES: usize = 16 * 1024;
 

@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use rung_db_wire::statistics::Completed;
+use rung_postgres::wire::{HEADER, header, split};
 use rung_proto::trace::TraceId;
 use tokio::sync::Notify;
 
-use crate::proxy::catalog::Catalog;
-use crate::proxy::classifier::{Effects, Uses, traces};
-use crate::proxy::memory::Memory;
-use crate::proxy::memory::timing::{Completed, SlowRequest};
-use crate::server::wire::{HEADER, header, split};
+use crate::protocol::catalog::Catalog;
+use crate::protocol::classifier::{Effects, Uses, traces};
+use crate::protocol::memory::Memory;
+use crate::protocol::memory::timing::SlowRequest;
 
 /// The longest answer that is kept, in bytes.
 const LONGEST: usize = 256 * 1024;

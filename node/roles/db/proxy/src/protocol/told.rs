@@ -4,9 +4,8 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use memchr::memmem::Finder;
+use rung_postgres::wire::{HEADER, header, split};
 use rung_proto::trace::TraceId;
-
-use crate::server::wire::{HEADER, header, split};
 
 static MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("traceparent='"));
 

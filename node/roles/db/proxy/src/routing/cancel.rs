@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_postgres::{Begun, CancelKey, Problem, Startup, log_in, may_cancel};
+use rung_postgres::wire::{CancelKey, Startup};
+use rung_postgres::{Problem, may_cancel};
 use rung_proto::NodeId;
 use tokio::time::timeout;
 
-use super::{CLIENT, MONITOR, READER, Refused, connect, place_of, progress_of, reach};
-use crate::server::Shared;
+use super::{
+    CLIENT, MONITOR, READER, Shared, connect, is_server_full, place_of, progress_of, reach,
+};
+use crate::protocol::{Begun, log_in};
 
 /// A cancel request reaches the server within this time, or is dropped.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,7 +56,7 @@ pub(super) async fn is_still_serving(shared: &Shared, startup: &Startup, node: N
     };
     match timeout(TIMEOUT, login).await {
         Ok(Some(Begun::Ready { .. })) => true,
-        Ok(Some(Begun::Refused(message))) => Refused::ByServer(message).is_server_full(),
+        Ok(Some(Begun::Refused(message))) => is_server_full(&message),
         _ => false,
     }
 }

@@ -6,10 +6,10 @@ use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use rung_postgres::Startup;
+use rung_postgres::wire::Startup;
 use tokio::sync::{OnceCell, oneshot};
 
-use crate::server::Shared;
+use super::Shared;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds a server process's caches, and the delay until `ALTER DATABASE ... SET` applies.

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
-use rung_postgres::{
-    Catalog, Connection, End, Relay, ServerState, Startup, Tie, inspect_session, is_one_request,
-};
-use rung_sql::{SqlError, SqlState};
+use rung_db_wire::{Place, Refused, SqlError, SqlState, WireStream, failed_request, fatal};
+use rung_postgres::Connection;
+use rung_postgres::wire::{Startup, is_one_request};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
@@ -20,11 +19,10 @@ use super::pool::{Pool, PoolLoad, PooledSession, Profile, Session, Slot, shared_
 use super::progress::Progress;
 use super::reads::Router;
 use super::{
-    READY, Refused, ServerSession, begin_with, close, last_words, new_relay, only_reads, place_of,
+    READY, ServerSession, Shared, begin_with, close, last_words, new_relay, only_reads, place_of,
     progress_of,
 };
-use crate::server::{Place, Shared};
-use crate::wire::{WireStream, failed_request, fatal};
+use crate::protocol::{Catalog, End, Relay, ServerState, Tie, inspect_session};
 
 /// How long a transaction waits for a server session.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -129,7 +127,7 @@ impl PooledClient {
         let name = name.map_or("", |(_, value)| value);
         let mut response = BytesMut::from(AUTHENTICATION_OK);
         response.extend_from_slice(&client.relay.memory().start_pooling(greeting, name));
-        place.cancel_key(None).encode(&mut response);
+        place.encode_key(None, &mut response);
         response.extend_from_slice(READY);
         Ok((client, response))
     }
@@ -187,14 +185,14 @@ impl PooledClient {
                     self.relay.memory().attach(take(&mut server.session.state), has_version);
                     return Ok((slot, server));
                 }
-                Err(refused) if !refused.is_server_full() => return Err(refused),
-                Err(_) => {}
+                Err(Refused::ByServer(message)) if super::is_server_full(&message) => {}
+                Err(refused) => return Err(refused),
             }
             sleep(RETRY_DELAY).await;
         }
     }
 
-    pub async fn serve(mut self, wire: WireStream, place: &Place) {
+    pub async fn serve(mut self, wire: WireStream, place: Place) {
         let (mut client, mut input) = wire.into_parts();
         let mut shutdown = self.shared.shutdown.subscribe();
         let mut stops =
@@ -211,9 +209,9 @@ impl PooledClient {
             if input.starts_with(b"X") {
                 return;
             }
-            let served = match router.respond(&mut client, &mut input, &self.relay, place).await {
+            let served = match router.respond(&mut client, &mut input, &self.relay, &place).await {
                 Ok(()) if !input.is_empty() => {
-                    self.transaction(&mut client, &mut input, &mut router, place).await
+                    self.transaction(&mut client, &mut input, &mut router, &place).await
                 }
                 served => served,
             };

@@ -8,12 +8,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rung_postgres::{CatalogCache, Connection, Primary, Probe, Problem};
+use rung_postgres::{Connection, Probe, Problem};
 use rung_proto::{GroupId, NodeId};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::server::Shared;
+use super::Shared;
+use crate::protocol::{CatalogCache, Primary};
 
 /// A copy that is not there by then is left for the primary.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Routes a client's queries to replicas; [`rung_postgres::reads`] describes the protocol.
+//! Routes a client's queries to replicas; [`crate::protocol::reads`] describes the protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
-use rung_postgres::reads::{Read, Reason, ReplicaSession};
-use rung_postgres::{Completed, Relay, Startup, Told, is_one_request};
+use rung_db_wire::statistics::Completed;
+use rung_postgres::wire::{Startup, is_one_request};
 use rung_proto::{GroupId, NodeId};
-use rung_sql::{SqlError, SqlState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
@@ -17,11 +16,10 @@ use super::pool::{PooledSession, Profile};
 use super::pooled::{inspect, respond};
 use super::progress::Progress;
 use super::replicas::Server;
-use super::{OPEN, PIECE, PostgresPlaces, ServerSession, only_reads, progress_of};
-use crate::rows::Rows;
-use crate::server::{Place, Shared};
-use crate::statistics;
-use crate::wire::failed_request;
+use super::{OPEN, PIECE, PostgresPlaces, ServerSession, Shared, only_reads, progress_of};
+use crate::protocol::reads::{Read, Reason, ReplicaSession};
+use crate::protocol::{Relay, Told};
+use rung_db_wire::{Place, SpoolBuffer, SqlError, SqlState, failed_request, statistics};
 
 /// A query that takes longer on a replica is repeated on the primary.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +44,7 @@ pub struct ReadTargets {
 
 /// `None` unless the client's queries are routed.
 pub(super) fn targets(shared: &Shared, startup: &Startup) -> Option<Arc<ReadTargets>> {
-    let targets = shared.config.postgres.borrow().get(&startup.database)?.read_targets.clone();
+    let targets = shared.postgres.borrow().get(&startup.database)?.read_targets.clone();
     targets.filter(|_| !only_reads(startup))
 }
 
@@ -57,7 +55,7 @@ pub(super) struct Router {
     profile: Arc<Profile>,
     /// Identifies the client to shared sessions.
     id: u64,
-    /// See [`rung_postgres::reads::session_defaults`].
+    /// See [`crate::protocol::reads::session_defaults`].
     defaults: Option<i64>,
 }
 
@@ -131,12 +129,12 @@ impl Router {
         targets: &ReadTargets,
         request: &[u8],
         relay: &Relay,
-    ) -> Result<(Rows, bool), Reason> {
+    ) -> Result<(SpoolBuffer, bool), Reason> {
         let catalog = self.progress.catalog.latest();
         let mut read =
             relay.memory().as_read(request, catalog.as_deref(), targets.in_transactions)?;
         let is_pooled = relay.memory().pooled.is_some();
-        if str::from_utf8(&read.text).ok().and_then(rung_sql::kept_for).is_some() {
+        if str::from_utf8(&read.text).ok().and_then(rung_sql_common::kept_for).is_some() {
             return Err(Reason::Cached);
         }
         let (traced, profile) = (Told::find(request), Arc::clone(&self.profile));
@@ -148,7 +146,7 @@ impl Router {
         // Outside the slot, so that a query that is abandoned closes its session.
         let mut session = slot.session.take();
         session.take_if(|it| !it.suits(&profile, &self.shared) || !it.session.is_reusable());
-        let mut places = self.shared.config.postgres.clone();
+        let mut places = self.shared.postgres.clone();
         let has_left = |places: &Arc<PostgresPlaces>| {
             let now = places.get(&profile.startup.database).and_then(|it| it.read_targets.as_ref());
             now.is_none_or(|it| it.term != targets.term || !it.replicas.contains(&server.node))
@@ -169,7 +167,7 @@ impl Router {
         counts.relayed_request(
             &read.text,
             (began.elapsed(), has_failed),
-            &profile.startup,
+            (&profile.startup.database, &profile.startup.user),
             Some(server.node),
         );
         if let Some(Told { trace, text, since }) = traced {
@@ -185,7 +183,7 @@ impl Router {
         session: &mut Option<Box<PooledSession<ReplicaSession>>>,
         read: &mut Read<'_>,
         is_pooled: bool,
-    ) -> Result<(Rows, bool), Reason> {
+    ) -> Result<(SpoolBuffer, bool), Reason> {
         let (shared, startup) = (&*self.shared, &self.profile.startup);
         let primary = Server { node: targets.primary, ..server };
         let index = || self.progress.replicas.read_index(shared, &startup.database, primary);
@@ -207,8 +205,8 @@ impl Router {
         if !is_pooled && self.defaults != session.defaults {
             return Err(Reason::Session);
         }
-        let mut messages = Rows::new(&shared.spool);
-        let spool = |part: &[u8]| messages.append(part, 0).or(Err(Reason::Large));
+        let mut messages = SpoolBuffer::new(&shared.spool);
+        let spool = |part: &[u8]| messages.append(part).or(Err(Reason::Large));
         let response = within(QUERY_TIMEOUT, session.run((self.id, read), &first, spool)).await?;
         let confirm = async {
             while !response.ahead.is_empty() && !index().await?.includes(&response.ahead) {

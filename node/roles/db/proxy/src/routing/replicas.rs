@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rung_api::ReplicaReads;
-use rung_postgres::reads::{IndexSession, ReadIndex, Reason, ReplicaSession};
-use rung_postgres::{Connection, Startup};
+use rung_postgres::Connection;
+use rung_postgres::wire::Startup;
 use rung_proto::{GroupId, NodeId};
 
 use super::pool::{Pool, PoolLoad, Profile, Session, Slot};
 use super::reads::ReadTargets;
-use super::{PRIMARY_OF, REPLICA_OF, place_of, reach};
-use crate::server::Shared;
+use super::{PRIMARY_OF, REPLICA_OF, Shared, place_of, reach};
+use crate::protocol::reads::{IndexSession, ReadIndex, Reason, ReplicaSession};
 
 /// The shares of the primary and of each replica. The primary also runs all other statements.
 const WEIGHTS: (usize, usize) = (2, 3);
@@ -179,7 +179,7 @@ impl Replicas {
         if requested <= called {
             requested = Instant::now();
             // Another node checks its lease before it forwards the request.
-            let lease = || shared.config.postgres.borrow().get(database)?.lease.clone();
+            let lease = || shared.postgres.borrow().get(database)?.lease.clone();
             if primary.node == shared.config.node {
                 lease().ok_or(Reason::Unavailable)?.held().await;
             }

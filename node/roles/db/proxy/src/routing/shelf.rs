@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rung_postgres::{Completed, Found, IsStateKnown, Keep, Shelf, SlowRequest, Startup};
+use rung_db_wire::statistics::{Completed, Served};
+use rung_db_wire::{Key, statistics};
+use rung_postgres::wire::Startup;
 use rung_proto::NodeId;
 use rung_proto::trace::TraceId;
 use tokio::time::timeout;
 
 use super::progress::Progress;
-use super::{only_reads, progress_of};
-use crate::kept::Key;
-use crate::server::Shared;
-use crate::statistics::{self, Served};
+use super::{Shared, only_reads, progress_of};
+use crate::protocol::{Found, IsStateKnown, Keep, Shelf, SlowRequest};
 
 /// How long a request waits for another that is the same.
 const TURN: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ impl AppShelf {
 
     /// The node of the session's server.
     fn server(&self) -> Option<NodeId> {
-        let places = self.shared.config.postgres.borrow();
+        let places = self.shared.postgres.borrow();
         let place = places.get(&self.startup.database)?;
         place.reads_at.filter(|_| only_reads(&self.startup)).or(place.node)
     }
@@ -64,12 +64,8 @@ impl Shelf for AppShelf {
     }
 
     fn log_slow(&self, SlowRequest { texts, took, has_failed }: SlowRequest) {
-        self.shared.statistics.relayed_request(
-            &texts,
-            (took, has_failed),
-            &self.startup,
-            self.server(),
-        );
+        let login = (&*self.startup.database, &*self.startup.user);
+        self.shared.statistics.relayed_request(&texts, (took, has_failed), login, self.server());
     }
 
     fn routes_reads(&self) -> bool {
@@ -77,7 +73,7 @@ impl Shelf for AppShelf {
     }
 
     fn time(&self, statement: &[u8]) -> Option<Duration> {
-        rung_sql::kept_for(std::str::from_utf8(statement).ok()?)
+        rung_sql_common::kept_for(std::str::from_utf8(statement).ok()?)
     }
 
     fn find<'a>(

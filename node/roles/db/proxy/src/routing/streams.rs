@@ -13,9 +13,8 @@ use tokio::sync::watch;
 
 use super::{
     CLIENT, CODE_NOT_HERE, MONITOR, PEER, PIECE, PRIMARY_OF, PostgresPlaces, READER, REPLICA_OF,
-    connect_here, parse_header, pass_on, server_header,
+    Shared, connect_here, parse_header, pass_on, server_header,
 };
-use crate::server::Shared;
 
 /// The primary that opened a stream.
 type Source = Option<(GroupId, NodeId)>;
@@ -47,8 +46,8 @@ async fn until_replaced(mut places: watch::Receiver<Arc<PostgresPlaces>>, source
 }
 
 /// Connects another node to a server here.
-pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshStream) {
-    let places = shared.config.postgres.borrow().clone();
+pub async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshStream) {
+    let places = shared.postgres.borrow().clone();
     let (header, source) = split_header(&header);
     let way = parse_header(header).and_then(|(group, term)| {
         let place = places.values().find(|place| place.group == group)?;
@@ -75,7 +74,7 @@ pub(crate) async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream:
     let passed = match lease {
         Some(lease) => {
             let patience = shared.config.limits.primary_wait;
-            let replaced = until_replaced(shared.config.postgres.clone(), source);
+            let replaced = until_replaced(shared.postgres.clone(), source);
             tokio::select! {
                 passed = pass_on(&mut stream, &mut server, lease, patience) => passed,
                 () = when_woken(replaced) => Err(std::io::ErrorKind::ConnectionAborted.into()),

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use rung_db_wire::Spool;
 use rung_sql::sharding::SLOTS;
 use rung_sql::{SqlError, SqlState};
 
-use crate::rows::{Rows, Spool};
+use crate::rows::Rows;
 
 const READ_BYTES: usize = 256 << 10;
 

@@ -5,18 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use rung_postgres::{Connection, HAS_VERSION, Home, VERSION, connect_as_app};
 use rung_runtime::TaskSet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use super::Catalog;
-use crate::proxy::classifier::Effects;
-use crate::proxy::link::Link;
-use crate::proxy::reads::Reason;
-use crate::server::access::connect_as_app;
-use crate::server::cluster::Connection;
-use crate::server::home::Home;
-use crate::server::schema_version::{HAS_VERSION, VERSION};
+use crate::protocol::classifier::Effects;
+use crate::protocol::link::Link;
+use crate::protocol::reads::Reason;
 
 /// Changes with `ALTER DATABASE ... SET` and `ALTER ROLE ... SET`, which fire no event trigger.
 pub const DEFAULTS: &str = "(SELECT coalesce(sum(pg_catalog.hashtext(setconfig::text)), 0) \

@@ -1,9 +1,9 @@
 //! What a statement leaves behind in its session, as far as its text tells.
 //!
 //! A session can go on with another server if that server can be given the same. What
-//! functions do inside is not seen here; the [catalog](crate::proxy::catalog) knows that.
+//! functions do inside is not seen here; the [catalog](crate::protocol::catalog) knows that.
 
-use crate::server::words::{Words, is, unquoted};
+use rung_postgres::words::{Words, is, unquoted};
 
 /// What keeps a session on its server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use foldhash::HashSet;
+use rung_postgres::words::{Words, is, is_any, literal, unquoted};
 
 use super::traces::{Trace, lock, set_config};
 use super::{Effects, is_plain_setting};
-use crate::server::words::{Words, is, is_any, literal, unquoted};
 
 const MAX_KEYS: usize = 4096;
 const MAX_SETTINGS: usize = 100;

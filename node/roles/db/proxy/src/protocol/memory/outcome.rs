@@ -4,9 +4,10 @@
 //! one phase if only one other shard was written, and reports an ordinary error if it does not
 //! receive that shard's response.
 
+use rung_postgres::wire::error_code;
+
 use super::pooled::words;
 use super::{Memory, split};
-use crate::server::wire::error_code;
 
 const WRITING_WORDS: [&[u8]; 6] = [b"insert", b"update", b"delete", b"merge", b"call", b"execute"];
 

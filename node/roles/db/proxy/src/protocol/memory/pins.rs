@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::BytesMut;
+use rung_postgres::wire::{HEADER, header};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::pooled::{close, execute, parse, words};
 use super::{MAX_KEPT, MAX_SETTINGS, Memory, put, split};
-use crate::proxy::catalog::Catalog;
-use crate::proxy::classifier::{Effects, Tie, Uses, is, is_plain_setting};
-use crate::proxy::relay::Relay;
-use crate::server::wire::{HEADER, header};
+use crate::protocol::catalog::Catalog;
+use crate::protocol::classifier::{Effects, Tie, Uses, is, is_plain_setting};
+use crate::protocol::relay::Relay;
 
 /// A simple query would drop the client's unnamed statement.
 const STATEMENT: &str = "rung.inspect";

@@ -16,15 +16,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use rung_postgres::wire::{HEADER, error_code, header};
+use rung_postgres::{VERSION, quoted};
 
 use super::parameters::Parameters;
 use super::shapes::{Shape, changed_error, hash_columns};
 use super::{Memory, Request, put, split};
-use crate::proxy::answers::Answers;
-use crate::proxy::classifier::{REPORTED, Trace, traces};
-use crate::server::schema_version::VERSION;
-use crate::server::sql::quoted;
-use crate::server::wire::{HEADER, error_code, header};
+use crate::protocol::answers::Answers;
+use crate::protocol::classifier::{REPORTED, Trace, traces};
 
 /// `DISCARD ALL` without the loss of prepared statements and plans, and the statements' names.
 const RESET: [(&str, &str); 6] = [
@@ -206,7 +205,7 @@ impl Memory {
         };
     }
 
-    /// Gives up the server session after [`crate::proxy::relay::End::Idle`], unless the client is tied to it.
+    /// Gives up the server session after [`crate::protocol::relay::End::Idle`], unless the client is tied to it.
     pub fn detach(&mut self) -> Option<ServerState> {
         let (is_pinned, settings) = (self.tie().is_some(), self.settings_to_restore());
         let pooled = self.pooled.as_mut()?;

@@ -1,13 +1,13 @@
-//! Requests that another session than the client's own can run; see [`crate::proxy::reads`].
+//! Requests that another session than the client's own can run; see [`crate::protocol::reads`].
 
 use bytes::{Bytes, BytesMut};
+use rung_postgres::wire::{HEADER, error_code, is_one_request, messages};
 
 use super::shapes::hash_columns;
 use super::{MAX_READ, Memory, put, split};
-use crate::proxy::catalog::Catalog;
-use crate::proxy::classifier::{Effects, Form, Uses, names_clock};
-use crate::proxy::reads::Reason;
-use crate::server::wire::{HEADER, error_code, is_one_request, messages};
+use crate::protocol::catalog::Catalog;
+use crate::protocol::classifier::{Effects, Form, Uses, names_clock};
+use crate::protocol::reads::Reason;
 
 /// What the router knows about a client's earlier requests, each with the schema's version then.
 #[derive(Debug, Default)]
@@ -275,7 +275,7 @@ pub(crate) fn parse_any(bytes: &[u8]) {
         }
         let Ok(length) = memory.hear(part) else { break };
         memory.edited(&part[..length]);
-        let Ok(taken) = crate::proxy::answers::Answers::default().take(part, &mut memory) else {
+        let Ok(taken) = crate::protocol::answers::Answers::default().take(part, &mut memory) else {
             break;
         };
         memory.edited(&part[..taken.length]);

@@ -7,10 +7,10 @@
 use std::hash::{DefaultHasher, Hasher};
 
 use bytes::{Bytes, BytesMut};
+use rung_postgres::wire::HEADER;
 
 use super::{Memory, put, split};
-use crate::proxy::classifier::Tie;
-use crate::server::wire::HEADER;
+use crate::protocol::classifier::Tie;
 
 /// Drivers recognize the routine, and prepare the statement again.
 const CHANGED: &[u8] = b"SERROR\0VERROR\0C0A000\0Mcached plan must not change result type\0\

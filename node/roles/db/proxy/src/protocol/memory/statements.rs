@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{MAX_ASKED, MAX_KEPT, Memory, Request};
-use crate::proxy::classifier::{Tie, Trace};
+use crate::protocol::classifier::{Tie, Trace};
 
 /// A Parse or Close message.
 #[derive(Debug)]

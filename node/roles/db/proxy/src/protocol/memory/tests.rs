@@ -212,7 +212,7 @@ fn a_long_statement_ties_its_session_only_while_it_is_prepared() {
 
 #[test]
 fn an_error_of_citus_is_withheld_if_a_shard_may_have_committed() {
-    use crate::proxy::answers::{Answers, Stop};
+    use crate::protocol::answers::{Answers, Stop};
 
     let lost_commit = "CXX000\0RErrorIfPostCommitFailedShardPlacements\0";
     for (query, completed, error, is_unknown) in [

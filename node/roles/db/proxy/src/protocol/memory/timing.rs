@@ -7,15 +7,6 @@ use super::{HEADER, Memory, Request, split};
 
 const MAX_TEXT_BYTES: usize = 2000;
 
-/// The statements that have ended since the relay last counted them.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Completed {
-    pub statements: u64,
-    pub errors: u64,
-    pub reads: u64,
-    pub writes: u64,
-}
-
 #[derive(Debug)]
 pub struct SlowRequest {
     /// The start of its statements, each followed by NUL. They contain their constants.

@@ -1,8 +1,9 @@
 //! What the primary shows to its clients at one time.
 
+use rung_postgres::Connection;
+
 use super::Reason;
-use crate::proxy::link::Link;
-use crate::server::cluster::Connection;
+use crate::protocol::link::Link;
 
 /// The snapshot is taken before the position is read.
 const INDEX: &str =

@@ -4,15 +4,14 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use rung_postgres::wire::Startup;
+use rung_postgres::{Connection, VERSION};
 use tokio::io::AsyncReadExt;
 use tokio::time::sleep;
 
 use super::{Read, ReadIndex, Reason};
-use crate::proxy::catalog::DEFAULTS;
-use crate::proxy::link::Link;
-use crate::server::cluster::Connection;
-use crate::server::schema_version::VERSION;
-use crate::server::wire::Startup;
+use crate::protocol::catalog::DEFAULTS;
+use crate::protocol::link::Link;
 
 const MAX_LAG: Duration = Duration::from_millis(100);
 /// A session is reset once it has prepared this many of its clients' statements.

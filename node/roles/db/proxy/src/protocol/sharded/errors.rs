@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::proxy::catalog::Catalog;
+use crate::protocol::catalog::Catalog;
 
 const FIRST_SHARD_ID: u64 = 102_008;
 /// SQLSTATE prefixes of errors whose messages quote only names, and no values.

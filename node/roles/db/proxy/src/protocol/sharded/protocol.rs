@@ -12,11 +12,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use rung_postgres::wire::{HEADER, Startup, put};
 
 use super::settings::{Scope, Settings};
 use super::statement::{Kind, Statement};
-use crate::proxy::catalog::{Catalog, CatalogCache, Name};
-use crate::server::wire::{HEADER, Startup, put};
+use crate::protocol::catalog::{Catalog, CatalogCache, Name};
 
 /// The rest of a longer message is forwarded without being read.
 const MAX_READ: usize = 1024 * 1024;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::proxy::classifier::is_plain_setting;
+use crate::protocol::classifier::is_plain_setting;
 
 /// Stands for a name that is computed.
 pub(super) const UNKNOWN: &str = "*";

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use rung_postgres::wire::split;
+
 use super::settings::{Scope, UNKNOWN};
-use crate::proxy::catalog::Name;
-use crate::proxy::classifier::{Effects, Uses, Words, is, is_any, unquoted};
-use crate::server::wire::split;
+use crate::protocol::catalog::Name;
+use crate::protocol::classifier::{Effects, Uses, Words, is, is_any, unquoted};
 
 const MAX_NAMES: usize = 256;
 /// Functions that read no table. Pooling restores settings with them.

@@ -4,13 +4,13 @@ use std::mem::{replace, take};
 use std::sync::Arc;
 
 use bytes::BufMut;
+use rung_postgres::wire::{HEADER, Malformed, header, put, split};
 
 use super::{MAX_READ, Pending, Protocol};
-use crate::proxy::classifier::Effects;
-use crate::proxy::sharded::CHUNK_BYTES;
-use crate::proxy::sharded::settings::{Scope, UNKNOWN};
-use crate::proxy::sharded::statement::{Kind, Statement, parameter, parse, truncated};
-use crate::server::wire::{HEADER, Malformed, header, put, split};
+use crate::protocol::classifier::Effects;
+use crate::protocol::sharded::CHUNK_BYTES;
+use crate::protocol::sharded::settings::{Scope, UNKNOWN};
+use crate::protocol::sharded::statement::{Kind, Statement, parameter, parse, truncated};
 
 /// In these encodings, a backslash can be the second byte of a character.
 const AMBIGUOUS_ENCODINGS: [&[u8]; 6] =

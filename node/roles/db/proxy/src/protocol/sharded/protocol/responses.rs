@@ -2,10 +2,11 @@
 
 use std::mem::take;
 
+use rung_postgres::wire::{HEADER, Malformed, header, put, split};
+
 use super::{MAX_READ, Protocol};
-use crate::proxy::sharded::errors::{field, is_remote, rewrite};
-use crate::proxy::sharded::settings::Scope;
-use crate::server::wire::{HEADER, Malformed, header, put, split};
+use crate::protocol::sharded::errors::{field, is_remote, rewrite};
+use crate::protocol::sharded::settings::Scope;
 
 impl Protocol {
     /// Moves the server's messages that are for the client to the output.
