@@ -9,9 +9,10 @@
 #   scripts/test.sh server [PART...]    the Debian package on emulated servers, as root
 set -euo pipefail
 exec </dev/null
-[ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath "$RUNG_RELEASED")
+[ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath -m "$RUNG_RELEASED")
 [ -z "${RUNG_BIN:-}" ] || RUNG_BIN=$(realpath -m "$RUNG_BIN")
 cd "$(dirname "$0")/.."
+export RUNG_RELEASED=${RUNG_RELEASED:-$PWD/target/released}
 
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 export PYTHONDONTWRITEBYTECODE=1

@@ -25,9 +25,7 @@ jobs:
           # The number of commits selects the slice of cluster tests.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD" && rustup component add rustfmt clippy
-      # Without `CI`, the tests that need old binaries are reported as skipped.
-      - run: env -u CI scripts/test.sh
-      - run: env -u CI scripts/test.sh ci
+      - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -16,6 +16,18 @@ use std::io::Write;
 pub fn skip(reason: impl Display) {
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
     assert!(!is_ci, "this test cannot run, and CI=true allows no skips: {reason}");
+    report_skip(reason);
+}
+
+/// Like [`skip`], for a file of an earlier release. This is the only skip that CI allows.
+pub fn skip_missing_release(commit: &str, file: &str) {
+    report_skip(match file {
+        "rungd.xz" => format!("a release is missing; run scripts/ci/build-release.sh {commit}"),
+        _ => format!("RUNG_RELEASED has no {commit}/{file}; released_data:: covers that release"),
+    });
+}
+
+fn report_skip(reason: impl Display) {
     let thread = std::thread::current();
     let line = format!("\nSKIPPED {}: {reason}\n", thread.name().unwrap_or("a test"));
     // Unlike `eprintln!`, this is not captured, so it also shows when the test passes.

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rung_proto::Role;
-use rung_test_support::skip;
+use rung_test_support::{skip, skip_missing_release};
 use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
 use rung_tests::check::{registers, rows};
@@ -36,7 +36,7 @@ pub fn released(commit: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("RUNG_RELEASED").map(|all| Path::new(&all).join(commit));
     let folder = folder.filter(|folder| folder.join("rungd.xz").exists());
     if folder.is_none() {
-        skip(format!("RUNG_RELEASED does not name a folder with {commit}/rungd.xz"));
+        skip_missing_release(commit, "rungd.xz");
     }
     folder
 }
@@ -62,6 +62,9 @@ fn data_of_the_released_versions_opens() {
 
 fn open_data_of(commit: &str) {
     let Some(released) = released(commit) else { return };
+    if !released.join("open.sh").exists() {
+        return skip_missing_release(commit, "open.sh");
+    }
     // The data says where its nodes are.
     if TcpListener::bind("127.0.0.11:7401").is_err() {
         return skip("another cluster runs on 127.0.0.11");

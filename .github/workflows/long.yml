@@ -1,0 +1,44 @@
+name: Long tests
+
+on:
+  workflow_dispatch:
+  schedule:
+    - cron: "43 1 * * 6"
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        # Together, these match every job once.
+        jobs: ["^(?!cluster )", "^cluster [a-c]", "^cluster d", "^cluster [e-q]", "^cluster [^a-q]"]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1.95-bookworm
+      # The tests create namespaces, mounts and cgroups.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD" && rustup component add rustfmt clippy
+      # It installs the second major version of PostgreSQL.
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Build the earlier releases
+        run: |
+          for commit in 84f727e a995d0c d8a6cfd 80ff9a4 57c453e 836f876; do
+            scripts/ci/build-release.sh "$commit"
+          done
+          rm -r target/release-builds
+      - run: scripts/test.sh long "$JOBS"
+        env:
+          JOBS: ${{ matrix.jobs }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-logs-${{ strategy.job-index }}
+          path: target/test-logs
