@@ -82,10 +82,40 @@ fn data_of_a995d0c_opens() {
 
 #[test]
 fn data_of_d8a6cfd_opens() {
+    if !cannot_open_postgres() {
+        open_with_all_stores("d8a6cfd");
+    }
+}
+
+#[test]
+fn data_of_80ff9a4_opens() {
+    check_with_volume("80ff9a4");
+}
+
+#[test]
+fn data_of_57c453e_opens() {
+    check_with_volume("57c453e");
+}
+
+#[test]
+fn data_of_836f876_opens() {
+    check_with_volume("836f876");
+}
+
+fn check_with_volume(release: &str) {
     if cannot_open_postgres() {
         return;
     }
-    let cluster = open_with_all_tiers("d8a6cfd");
+    let cluster = open_with_all_stores(release);
+    eventually("the app serves the file in its volume", SOON, || {
+        http::get(cluster.http("n1"), "wiki.test", "/data/page")
+            .is_ok_and(|page| page.text() == "saved\n")
+    });
+}
+
+/// Also checks Redis, the bucket, cron jobs and operators.
+fn open_with_all_stores(release: &str) -> Cluster {
+    let cluster = open_with_all_tiers(release);
     let url = cluster.ctl(&["redis", "url", "shop"]).expect(0).stdout;
     for (command, reply) in [
         ("GET greeting", "hello\n"),
@@ -103,6 +133,7 @@ fn data_of_d8a6cfd_opens() {
     assert!(object("shop:large") == "large\n".repeat(200_000));
     cluster.ctl(&["cron", "ls"]).expect(0).saying("30 2 29 2 *");
     cluster.ctl(&["operator", "ls"]).expect(0).saying("guest");
+    cluster
 }
 
 /// Also checks shards, PostgreSQL, jobs, DNS records and the certificate.
