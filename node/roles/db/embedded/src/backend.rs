@@ -5,6 +5,7 @@ mod failure;
 pub(crate) mod fallback;
 mod local;
 mod route;
+mod trial;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -1,18 +1,17 @@
 //! Operations on this node's copy of a shard.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rung_db_wire::Spool;
-use rung_db_wire::statistics::hash_of_normal_form;
 use rung_proto::NodeId;
 use rung_shard::{CopyState, ReadLevel, ReadTransaction, Shard, ShardError, Token, Verdict};
 use rung_shard::{Length, Part, Trial, Turn, WriteTransaction};
 use rung_sql::advisory::{LockLife, SessionLocks};
-use rung_sql::{Context, CopyIn, Executor, Kind, Scope, SqlError, SqlState};
+use rung_sql::{Context, CopyIn, Executor, Kind, SqlError, SqlState};
 
+use super::trial::{is_optimistic, may_be_drafted, outcome, trial_of, trial_of_description};
 use super::{Answer, Bounds, Call, Failure, Level, Open, Operation};
 use crate::activity;
 use crate::advisory::HeldLocks;
@@ -42,7 +41,7 @@ pub(crate) struct LocalSession {
 }
 
 /// What one execution gives: an error of the statement is a result too.
-type Executed = Result<Answer, SqlError>;
+pub(super) type Executed = Result<Answer, SqlError>;
 
 impl LocalSession {
     pub fn new(shared: &Shared, shard: Shard, database: &str) -> Self {
@@ -121,7 +120,7 @@ impl LocalSession {
             Operation::Write(call) => self.write(call, bounds).await,
             Operation::Alone(call) => self.alone(call, bounds).await,
             Operation::Run { call, open } => {
-                self.open(open, is_optimistic(&call) && may_be_drafted(&call), bounds).await?;
+                self.open(open, &call, bounds).await?;
                 self.run(call, bounds).await
             }
             Operation::Savepoint(number) => {
@@ -155,7 +154,7 @@ impl LocalSession {
                 Ok(Answer::empty(&self.spool))
             }
             Operation::CopyIn { call, open } => {
-                self.open(open, false, bounds).await?;
+                self.open(open, &call, bounds).await?;
                 self.copy_in(call, bounds).await
             }
             Operation::CopyData(data) => self.copy_data(data, bounds).await,
@@ -272,7 +271,8 @@ impl LocalSession {
             }
             Transaction::Writer(writer) => {
                 let work = move |executor: &mut Executor, _: &Turn| work(executor);
-                writer.try_short(left, cancel, Trial::Forgotten, |_| Length::Short, work).await?
+                let trial = trial_of_description(writer);
+                writer.try_short(left, cancel, trial, |_| Length::Short, work).await?
             }
         };
         let mut answer = Answer::empty(&self.spool);
@@ -340,8 +340,9 @@ impl LocalSession {
         with_token(answer, token)
     }
 
-    /// Opens what the next statement needs: a draft, if it is `drafted`.
-    async fn open(&mut self, open: Open, drafted: bool, bounds: &Bounds) -> Result<(), Failure> {
+    /// Opens what the next statement needs: an optimistic transaction, if it allows one.
+    async fn open(&mut self, open: Open, call: &Call, bounds: &Bounds) -> Result<(), Failure> {
+        let drafted = is_optimistic(call) && may_be_drafted(call);
         if !self.has_transaction()
             && matches!(open, Open::Writer { .. })
             && Self::is_primary(&self.shard)
@@ -371,7 +372,11 @@ impl LocalSession {
                     // It has read so far.
                     Transaction::Writer(draft) => draft,
                     Transaction::None if drafted => self.shard.begin_draft(left, cancel).await?,
-                    Transaction::None => self.shard.begin(left, cancel).await?,
+                    // Coordination between shards relies on the wait for pending commits.
+                    Transaction::None if call.context.is_internal => {
+                        self.shard.begin(left, cancel).await?
+                    }
+                    Transaction::None => self.shard.begin(left, cancel).await?.with_rehearsals(),
                 };
                 (self.transaction, self.is_repeatable) = (Transaction::Writer(writer), repeatable);
                 for number in 0..savepoints {
@@ -561,51 +566,6 @@ fn reading(
         }
         done
     }
-}
-
-/// Statements with more to say than that are not executed twice.
-const MOST_DRAFTED: usize = 16 << 10;
-
-/// Whether a statement may be executed on a snapshot first, before its transaction has
-/// the writer.
-fn may_be_drafted(call: &Call) -> bool {
-    let values = call.parameters.values.iter().flatten().map(Bytes::len);
-    let is_large = call.statement.text().len() + values.sum::<usize>() > MOST_DRAFTED;
-    let kind = call.statement.kind();
-    !is_large
-        && (matches!(kind, Kind::Read)
-            || matches!(kind, Kind::Write) && call.statement.may_be_drafted())
-}
-
-/// Whether the session wants its transactions to hold the writer no earlier than they must.
-fn is_optimistic(call: &Call) -> bool {
-    // It need not have those that have their default.
-    call.context.settings.get("rung.optimistic").is_none_or(|value| value == "on")
-}
-
-fn trial_of(call: &Call, is_repeatable: bool) -> Trial<Executed> {
-    if !may_be_drafted(call) {
-        return Trial::Never;
-    }
-    let part = match call.statement.kind() {
-        Kind::Read if is_repeatable => Part::RepeatableRead,
-        Kind::Read => Part::CommittedRead,
-        _ => match call.statement.scope() {
-            Scope::Keyed => Part::RowWrite,
-            Scope::Conditional if !is_repeatable => Part::ConditionalWrite,
-            Scope::Conditional | Scope::Wide => Part::Write,
-        },
-    };
-    Trial::Kept { key: call.statement.number(hash_of_normal_form), outcome, part }
-}
-
-/// What a statement must come to when it is executed once more: all that its client saw.
-fn outcome(executed: &Executed) -> Result<u64, Box<SqlError>> {
-    let answer = executed.as_ref().map_err(|error| Box::new(error.clone()))?;
-    let mut hasher = DefaultHasher::new();
-    answer.complete.tag.hash(&mut hasher);
-    answer.rows.hash(&mut hasher).map_err(Box::new)?;
-    Ok(hasher.finish())
 }
 
 /// How long a statement can take.
