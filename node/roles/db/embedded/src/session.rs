@@ -103,6 +103,8 @@ pub struct Session {
     copying: Option<(Statement, Instant)>,
     /// A position that the client gave by `SET rung.token`.
     token: Option<Token>,
+    /// A read outside a transaction block fell back, so the next write must fail.
+    has_stale_read: bool,
     notices: Vec<(Severity, SqlError)>,
     /// When the last statement began, in microseconds since 2000.
     now: i64,
@@ -132,6 +134,7 @@ impl Session {
             backend,
             copying: None,
             token: None,
+            has_stale_read: false,
             notices: Vec::new(),
             now: 0,
         };

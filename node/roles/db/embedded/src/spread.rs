@@ -221,6 +221,12 @@ impl Hands {
         done
     }
 
+    /// Whether a read on any shard has fallen back since the last call.
+    pub fn take_fallback(&mut self) -> bool {
+        let backends = std::iter::once(&mut self.first).chain(self.others.values_mut());
+        backends.fold(false, |any, backend| any | std::mem::take(&mut backend.fell_back))
+    }
+
     /// Whether a shard has aborted a transaction since the last call.
     fn take_abort(&mut self, shard: Option<u16>) -> bool {
         let backend = shard.and_then(|shard| match shard {

@@ -48,6 +48,8 @@ pub struct Backend {
     transaction: Option<Place>,
     /// Set when an operation fails and ends the open transaction. The caller resets it.
     pub was_aborted: bool,
+    /// Set when a read returns rows that may be stale. The caller resets it.
+    pub fell_back: bool,
     /// Where the session has advisory locks, and how long they live.
     locks: Option<(Place, LockLife)>,
     /// Who answered last that it is the primary.
@@ -75,6 +77,7 @@ impl Backend {
             links: Vec::new(),
             transaction: None,
             was_aborted: false,
+            fell_back: false,
             locks: None,
             primary: None,
             last: Place::Here,
@@ -238,10 +241,18 @@ impl Backend {
         }
         if let Some(fallback) = fallback
             && (is_outage || self.finds_no_primary(&operation, began, bounds).await?)
-            && let Some(answer) = self.at_replica(&operation, fallback, bounds).await?
         {
-            self.shared.statistics.served(Served::ReadFallback);
-            return Ok(answer);
+            let local = self.shard(|it| it.local.clone())?.zip(self.mark.get());
+            if let Some((shard, seen)) = local {
+                let apply = Box::pin(shard.apply_acknowledged(seen));
+                // The read reports a timeout itself.
+                let _ = tokio::time::timeout(bounds.left(), apply).await;
+            }
+            if let Some(answer) = self.at_replica(&operation, fallback, bounds).await? {
+                self.fell_back |= !matches!(operation, Operation::Describe { .. });
+                self.shared.statistics.served(Served::ReadFallback);
+                return Ok(answer);
+            }
         }
         let at_primary = self.with_mark(level);
         operation.set_level(at_primary);

@@ -166,6 +166,12 @@ impl Session {
     pub(super) async fn perform(&mut self, operation: Operation) -> Result<Answer, SqlError> {
         let limit = self.settings.limit("statement_timeout");
         let performed = self.backend.perform(operation, limit).await;
+        if self.backend.take_fallback() {
+            match self.transaction.is_block() {
+                true => self.transaction.has_stale_read = true,
+                false => self.has_stale_read = true,
+            }
+        }
         if let Err(error) = &performed
             && !self.backend.has_transaction()
             && self.transaction.opened != Opened::Nothing
@@ -211,6 +217,7 @@ impl Session {
     /// Executes a statement that writes: as a transaction of its own, or in the one
     /// that has begun.
     pub(super) async fn write(&mut self, call: Arc<Call>) -> Result<Answer, SqlError> {
+        self.refuse_after_stale_read()?;
         self.shared.statistics.served(Served::Write);
         if self.transaction.phase == Phase::Idle {
             return self.perform(Operation::Write(call)).await;
@@ -263,6 +270,17 @@ impl Session {
             Freshness::Session | Freshness::PreferCurrent => Level::Session(self.token),
             Freshness::Linearizable | Freshness::Current => Level::Linearizable,
         }
+    }
+
+    /// A write that is computed from stale data would overwrite acknowledged commits.
+    fn refuse_after_stale_read(&mut self) -> Result<(), SqlError> {
+        if !std::mem::take(&mut self.has_stale_read) && !self.transaction.has_stale_read {
+            return Ok(());
+        }
+        self.transaction.has_stale_read = self.transaction.is_block();
+        let message = "cannot write after a read that may be stale: the primary was unreachable";
+        Err(SqlError::new(SqlState::SERIALIZATION_FAILURE, message)
+            .hint("read the data again, and retry the transaction"))
     }
 
     pub(super) fn refuse_if_read_only(&self, what: &str) -> Result<(), SqlError> {
@@ -355,6 +373,7 @@ impl Session {
             return Ok(Outcome::CopyOut { rows: answer.rows, tag, binary, columns });
         }
         self.refuse_if_read_only("COPY FROM")?;
+        self.refuse_after_stale_read()?;
         if self.transaction.phase == Phase::Idle {
             self.transaction.begin(Phase::Implicit, &self.settings, self.now);
         }

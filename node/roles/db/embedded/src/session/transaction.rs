@@ -53,6 +53,8 @@ pub struct Transaction {
     /// What it had done at the database is gone, so that no savepoint can be gone
     /// back to.
     pub lost: bool,
+    /// It follows a read that fell back, so it must not write. No savepoint undoes this.
+    pub has_stale_read: bool,
     /// When it began, as `now()` says it.
     pub time: i64,
     /// What the settings go back to when it is rolled back.
@@ -72,6 +74,7 @@ impl Transaction {
             deferrable: false,
             has_begun: false,
             lost: false,
+            has_stale_read: false,
             time: 0,
             before: None,
             kept: None,
