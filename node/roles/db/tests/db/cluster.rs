@@ -61,7 +61,7 @@ impl Cluster {
         Self::start_with(nodes, copies, rung_shard::Limits::default(), change)
     }
 
-    fn start_with(
+    pub fn start_with(
         nodes: u64,
         copies: u64,
         limits: rung_shard::Limits,

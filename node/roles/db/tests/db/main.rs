@@ -11,6 +11,7 @@ mod kept;
 mod limits;
 mod links;
 mod locks;
+mod partitions;
 mod pg_dump;
 mod pooling;
 mod postgres;
