@@ -93,7 +93,8 @@ pub enum AppCommand {
     /// Move an app's primaries, cache and processes to another data center
     #[command(
         after_help = "Load balancers in distant data centers send the app's requests to its home.\n\
-        Primaries that `ctl promote` has pinned stay where they are.\n\n\
+        After a failure or a drain, the app returns to this data center.\n\
+        A database that `ctl promote` has pinned stays where it is, and the app with it.\n\n\
         Example:\n  \
         ctl app home photos west"
     )]

@@ -37,7 +37,7 @@ fn gathered(cluster: &Cluster) -> String {
 
 #[test]
 #[ignore = "long"]
-fn a_home_moves_with_its_cache_and_is_replaced_when_it_is_lost() {
+fn a_home_moves_with_its_cache_and_returns_after_it_was_lost() {
     let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
     let mut cluster = builder.argument("--simulate-links").start();
     cluster.ctl(&["scale", "lb", "3"]).expect(0);
@@ -67,6 +67,14 @@ fn a_home_moves_with_its_cache_and_is_replaced_when_it_is_lost() {
     eventually("the home can be lost", SOON, || cluster.ctl(&["can-lose", second]).code == 0);
     cluster.kill(second);
     assert_ne!(gathered(&cluster), second);
+    assert_eq!(cache(&cluster, "n1", "SET price 20"), "OK");
+    // The restarted node forgets its simulated delays.
+    for dc in ["east", "west", "north"] {
+        cluster.ctl(&["dc", "region", dc, dc]).expect(0);
+    }
+    cluster.restart(second);
+    eventually("the app has returned", 3 * SOON, || gathered(&cluster) == second);
+    assert_eq!(cache(&cluster, "n1", "GET price"), "20");
     writers.go_on_for(20);
     let records = writers.stop();
     let stored = read_latest_rows(&doors[0].write).expect("the rows");

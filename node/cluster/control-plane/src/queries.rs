@@ -12,6 +12,7 @@ pub(crate) mod growth;
 pub mod lifecycle;
 pub mod links;
 pub mod losses;
+pub(crate) mod majorities;
 pub mod operators;
 pub mod passwords;
 pub(crate) mod progress;

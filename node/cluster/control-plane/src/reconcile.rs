@@ -42,7 +42,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     let moves = layout.rebalance();
     let mut commands = role_changes(&layout, state, view);
     commands.extend(crate::decisions::clock::correction(state, view.now_ms));
-    commands.extend(crate::decisions::regions::changes(state, view));
+    commands.extend(crate::decisions::regions::changes(&layout, state, view));
     commands.extend(instances::changes(&layout, state, view).take(MAX_COMMANDS));
     commands.extend(moves);
     commands.extend(databases::changes(state, view));
@@ -70,6 +70,7 @@ pub fn is_quiet(state: &State, view: &View, until_ms: u64) -> bool {
     state.nodes.keys().all(|node| view.is_up(*node))
         && state.operations.values().all(|operation| operation.finished_ms.is_some())
         && state.instances.values().all(|instance| view.is_healthy(instance.node, instance.id))
+        && !state.apps.values().any(|app| app.relocation.has_timer())
         && state.apps.values().all(|app| runs::due_jobs(app, until_ms).next().is_none())
 }
 

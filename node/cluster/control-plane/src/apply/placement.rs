@@ -26,6 +26,9 @@ impl Attempt<'_> {
                     );
                 }
             }
+            PlacementCommand::SetRelocation { app, record } => {
+                self.put_app(AppRecord { relocation: (**record).clone(), ..self.app(app)? });
+            }
             PlacementCommand::SetHomes { role, homes } => self.set_homes(*role, homes.clone()),
         }
         Ok(())

@@ -11,6 +11,7 @@ use rung_api::soft::CopyKind;
 use rung_proto::{GroupId, NodeId, Role};
 
 use crate::queries::databases::{SETTLED_MS, acting_witness, copies};
+use crate::queries::majorities::main_dc;
 use crate::queries::roles;
 use crate::queries::storage::is_on_probation;
 use crate::queries::view::View;
@@ -155,6 +156,7 @@ struct Witnesses<'a> {
     view: &'a View,
     candidates: Vec<&'a NodeRecord>,
     data_centers: BTreeSet<&'a str>,
+    main_dc: Option<&'a str>,
     counts: BTreeMap<NodeId, usize>,
 }
 
@@ -167,11 +169,11 @@ impl<'a> Witnesses<'a> {
         for node in shards.filter_map(|shard| shard.witness) {
             *counts.entry(node).or_default() += 1;
         }
-        Self { state, view, candidates, data_centers, counts }
+        Self { state, view, candidates, data_centers, main_dc: main_dc(state, view), counts }
     }
 
     /// A witness stays unless it is lost and can be replaced, or a data center without a replica
-    /// could have it.
+    /// or the main one of two could have it.
     pub fn choose(&mut self, shard: &ShardRecord, role: Role) -> Option<NodeId> {
         let replicas = copies(shard, self.state);
         let staying = replicas.difference(&shard.placement.leaving);
@@ -186,14 +188,16 @@ impl<'a> Witnesses<'a> {
                 && !self.view.is_gone(node.id, rules(role).grace_ms)
         };
         let present = shard.witness.and_then(|node| nodes.get(&node)).filter(stays);
+        let others = self.candidates.iter().filter(|node| !replicas.contains(&node.id));
+        let main_dc = self.main_dc.filter(|dc| others.clone().any(|node| node.dc == *dc));
         let is_best = |node: &NodeRecord| {
-            !used.contains(node.dc.as_str()) || self.data_centers.is_subset(&used)
+            !used.contains(node.dc.as_str())
+                || self.data_centers.is_subset(&used) && main_dc.is_none_or(|dc| dc == node.dc)
         };
         // During a move, the leaving replica is a third member.
         if present.is_some_and(is_best) || replicas.len() > 2 {
             return present.map(|node| node.id);
         }
-        let others = self.candidates.iter().filter(|node| !replicas.contains(&node.id));
         let Some(best) = others.min_by_key(|node| (!is_best(node), self.counts.get(&node.id)))
         else {
             // An absent voter keeps its vote until another node can take it.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::{NodeId, Role};
 
 use crate::decisions::scheduler::processes::Layout;
+use crate::queries::majorities::main_dc;
 use crate::queries::roles::{candidates, evacuated_node, is_lost, is_public};
 use crate::queries::upgrade;
 use crate::queries::view::View;
@@ -108,6 +109,9 @@ fn pool<'a>(
 fn choose(role: Role, pool: &[&NodeRecord], state: &State, view: &View) -> BTreeSet<NodeId> {
     let record = state.role(role);
     let app_homes = (role == Role::Cache).then(|| crate::queries::regions::cache_homes(state));
+    let owners = pool.iter().filter(|node| record.owners.contains_key(&node.id)).count();
+    let adds_voter = rules(role).holds_copies && record.want >= 3 && owners < record.want as usize;
+    let main_dc = adds_voter.then(|| main_dc(state, view)).flatten();
     let mut chosen = spread(pool, role, record.want as usize, |node| {
         let is_away = app_homes.iter().flatten().all(|dc| state.is_away(node.id, Some(dc)));
         // An owner stays, whether it votes or not: voters give way to
@@ -117,7 +121,8 @@ fn choose(role: Role, pool: &[&NodeRecord], state: &State, view: &View) -> BTree
         let is_home = record.homes.contains(&node.id);
         let is_filling = !owner && rules(role).holds_copies && view.has_less_disk(node.id, ROOMY);
         let is_busy = !owner && view.voters.contains(&node.id);
-        (is_away, !is_home, !owner, is_filling, is_busy, owner && is_unnamed)
+        let is_minor = !owner && main_dc != Some(&node.dc);
+        (is_away, !is_home, !owner, is_filling, is_minor, is_busy, owner && is_unnamed)
     });
     if state.has_pool(role) {
         crate::decisions::scheduler::pool::widen(role, &mut chosen, pool, state);
@@ -161,8 +166,9 @@ pub fn voters(state: &State, view: &View) -> BTreeSet<NodeId> {
             pool.push(node);
         }
     }
+    let main_dc = main_dc(state, view);
     let chosen = spread(&pool, Role::Control, want, |node| {
-        (is_public(node.id, state), !view.voters.contains(&node.id))
+        (main_dc != Some(&node.dc), is_public(node.id, state), !view.voters.contains(&node.id))
     });
     let mut chosen: BTreeSet<NodeId> = chosen.into_iter().map(|node| node.id).collect();
     let mut staying: Vec<NodeId> = view

@@ -1,16 +1,21 @@
 //! Groups data centers by their round trips, and chooses the home of each app.
 //!
-//! The scheduler then gathers the app there. A home changes only when it cannot run the app.
+//! The scheduler then gathers the app there.
+
+mod relocation;
 
 use std::collections::BTreeMap;
 
 use rung_proto::{NodeId, Role};
 
+use self::relocation::Mover;
+use crate::decisions::scheduler::processes::Layout;
+use crate::queries::links::CutLinks;
 use crate::queries::regions::{has_single_cache, round_trips, shards_of};
 use crate::queries::upgrade;
 use crate::queries::view::View;
 use crate::state::command::{Command, PlacementCommand, SchedulerCommand};
-use crate::state::regions::Regions;
+use crate::state::regions::{Regions, Relocation};
 use crate::state::rules::NODE_GRACE_MS;
 use crate::state::{AppRecord, NodeRecord, Pin, State};
 
@@ -18,7 +23,7 @@ use crate::state::{AppRecord, NodeRecord, Pin, State};
 const NEAR_BELOW: u32 = 4_000;
 const DISTANT_ABOVE: u32 = 6_000;
 
-pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
+pub(crate) fn changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
     if state.format < Regions::FORMAT {
         return Vec::new();
     }
@@ -37,16 +42,32 @@ pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
     }
     let has_distance = dcs.iter().any(|one| dcs.iter().any(|other| !regions.are_near(one, other)));
     let hosts = Hosts::new(state, view);
-    let changed = state.apps.values().filter_map(|app| {
+    let mut commands = Vec::new();
+    for app in state.apps.values() {
+        let preferred = &app.relocation.preferred;
         let dc = match has_distance {
             true => home(app, &hosts),
-            false => app.home.as_ref().filter(|dc| dcs.contains(dc)).map(String::as_str),
+            false => preferred.iter().chain(&app.home).find(|dc| dcs.contains(dc)).map(|dc| &**dc),
         };
-        let command =
-            || PlacementCommand::SetAppHome { app: app.name.clone(), dc: dc.map(Into::into) };
-        (dc != app.home.as_deref()).then(command)
-    });
-    changed.map(Command::Placement).collect()
+        let may_move =
+            has_distance && state.format >= Relocation::FORMAT && hosts.given_home(app).is_none();
+        let (dc, record) = match dc.filter(|_| may_move) {
+            Some(dc) => {
+                let (dc, record) = Mover::new(app, &hosts, layout).decide(dc);
+                (Some(dc), record)
+            }
+            None => (dc, Relocation { preferred: preferred.clone(), ..Relocation::default() }),
+        };
+        if dc != app.home.as_deref() {
+            let (app, dc) = (app.name.clone(), dc.map(Into::into));
+            commands.push(Command::Placement(PlacementCommand::SetAppHome { app, dc }));
+        }
+        if record != app.relocation {
+            let (app, record) = (app.name.clone(), Box::new(record));
+            commands.push(Command::Placement(PlacementCommand::SetRelocation { app, record }));
+        }
+    }
+    commands
 }
 
 /// The nodes that are neither drained nor lost, by data center.
@@ -54,6 +75,7 @@ pub(crate) struct Hosts<'a> {
     state: &'a State,
     view: &'a View,
     by_dc: BTreeMap<&'a str, Vec<&'a NodeRecord>>,
+    links: CutLinks,
 }
 
 impl<'a> Hosts<'a> {
@@ -65,7 +87,7 @@ impl<'a> Hosts<'a> {
                 by_dc.entry(node.dc.as_str()).or_default().push(node);
             }
         }
-        Self { state, view, by_dc }
+        Self { state, view, by_dc, links: CutLinks::of(view) }
     }
 
     /// The nodes in the region of `dc` that may have a role.
@@ -81,6 +103,16 @@ impl<'a> Hosts<'a> {
         let stores = shards_of(&app.name, self.state).map(|(store, _)| store.kind.role());
         let mut roles = stores.chain(app.processes().map(crate::state::role_of));
         roles.find(|role| self.near(dc, *role).next().is_none())
+    }
+
+    fn is_able(&self, app: &AppRecord, dc: &str) -> bool {
+        self.by_dc.contains_key(dc) && self.missing_role(app, dc).is_none()
+    }
+
+    /// The home to which a volume or the callers of a private service tie an app.
+    fn given_home(&self, app: &'a AppRecord) -> Option<&'a str> {
+        let callers = || callers_home(&app.name, self.state).filter(|dc| self.is_able(app, dc));
+        volume_dc(app, self.state).or_else(callers)
     }
 
     fn cores(&self, dc: &str) -> u64 {
@@ -121,13 +153,13 @@ pub(crate) fn callers_home<'a>(service: &'a str, state: &'a State) -> Option<&'a
     homes.iter().all(|home| state.scheduling.regions.are_near(first, home)).then_some(first)
 }
 
+/// The present home, or a new one if the app has none, or if its nodes are lost or drained.
 fn home<'a>(app: &'a AppRecord, hosts: &Hosts<'a>) -> Option<&'a str> {
     let (state, view, current) = (hosts.state, hosts.view, app.home.as_deref());
     if current.is_none() && app.keeps_local_defaults && app.manifest()?.web.serve.is_none() {
         return None;
     }
-    let is_able = |dc: &&str| hosts.by_dc.contains_key(dc) && hosts.missing_role(app, dc).is_none();
-    let given = volume_dc(app, state).or_else(|| callers_home(&app.name, state).filter(is_able));
+    let (is_able, given) = (|dc: &&str| hosts.is_able(app, dc), hosts.given_home(app));
     if given.is_some() || !has_stores(app, state) {
         return given;
     }
@@ -151,7 +183,8 @@ fn home<'a>(app: &'a AppRecord, hosts: &Hosts<'a>) -> Option<&'a str> {
         let is_pinned = shard.and_then(|it| it.placement.primary).as_ref().is_some_and(is_here);
         let stays_in_region = current.is_some_and(|it| state.scheduling.regions.are_near(it, dc));
         let has_primary = primary.and_then(|node| dc_of(node, state)) == Some(dc);
-        (is_pinned, stays_in_region, origin == Some(dc), has_majority, hosts.cores(dc), has_primary)
+        let is_settled = origin == Some(dc) || current.and(primary).as_ref().is_some_and(is_here);
+        (is_pinned, stays_in_region, is_settled, has_majority, hosts.cores(dc), has_primary)
     };
     hosts.by_dc.keys().copied().rev().filter(is_able).max_by_key(rank)
 }

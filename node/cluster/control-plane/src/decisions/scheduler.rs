@@ -20,6 +20,7 @@ use crate::state::operation::Work;
 use crate::state::rules::rules;
 use crate::state::{Scheduling, State};
 use model::{Cluster, Pool, Reason};
+pub(crate) use primaries::has_failed_handover;
 
 /// How long an imbalance must last, and a node must be up, before an optional move.
 const DELAY_MS: u64 = 60_000;
@@ -46,6 +47,7 @@ fn plan(
         pool.repair(max_moves);
         pool.direct_primaries(max_moves);
         pool.shed(max_moves);
+        pool.gather_majorities(max_moves);
         pool.balance_replicas(max_moves);
         pool.balance_primaries(max_moves);
         visit(&pool);

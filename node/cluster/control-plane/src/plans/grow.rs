@@ -109,16 +109,18 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Gives each node of the pool a primary of the database. Shard numbers are never reused, so
-    /// half of them are left to the operator.
+    /// Gives each node of the pool at the app's home a primary of the database. Shard numbers are
+    /// never reused, so half of them are left to the operator.
     fn split(&mut self, database: &DatabaseRecord) -> Result<(), Failure> {
         let Self { state, view, .. } = *self;
-        let mut nodes = candidates(Role::Db, state, view).len();
+        let (hosts, home) = (candidates(Role::Db, state, view), state.home(&database.name));
+        let at_home = hosts.iter().filter(|node| !state.is_away(node.id, home)).count();
+        let mut nodes = hosts.len();
         if state.scheduling.pool(Role::Db).fixed {
             nodes = nodes.min(state.pool_size(Role::Db));
         }
         let (name, present) = (&database.name, database.shards.len() as u32);
-        let missing = (nodes as u32).saturating_sub(present);
+        let missing = (nodes.min(at_home) as u32).saturating_sub(present);
         let first = shards::next(database).unwrap_or(MAX_SHARDS);
         let new = first..(first + missing).min(MAX_SHARDS / 2);
         if new.is_empty() || nodes <= state.replica_count(database) {

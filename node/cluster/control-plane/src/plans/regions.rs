@@ -10,6 +10,7 @@ use crate::queries::view::View;
 use crate::state::State;
 use crate::state::command::{Command, PlacementCommand, SchedulerCommand};
 use crate::state::operation::{NewOperation, StepRecord, Work};
+use crate::state::regions::{MovePhase, Relocation};
 
 pub(super) fn move_home(
     name: &str,
@@ -18,8 +19,25 @@ pub(super) fn move_home(
     view: &View,
 ) -> Result<Planned, Failure> {
     let (app, nodes) = (find_app(name, state)?, nodes_in(dc, state)?);
+    let has_preferences = state.format >= Relocation::FORMAT;
+    let prefer = |destination| {
+        let record = Relocation { preferred: Some(dc.into()), destination, ..Default::default() };
+        let (app, record) = (name.to_owned(), Box::new(record));
+        Command::Placement(PlacementCommand::SetRelocation { app, record })
+    };
+    let mut operation = NewOperation {
+        kind: "home".to_owned(),
+        summary: format!("prefer {dc} as the home of {name}"),
+        result: format!("{name} is at home in {dc}"),
+        // Not the app's subject, under which the scheduler leaves its primaries alone.
+        subjects: vec![format!("home/{name}")],
+        initial: vec![prefer(None)],
+        steps: Vec::new(),
+        compensation: Vec::new(),
+    };
     if app.home.as_deref() == Some(dc) {
-        return Ok(None);
+        let is_new = has_preferences && app.relocation.preferred != app.home;
+        return Ok(is_new.then_some(operation));
     }
     let refuse = |why: String, next: &str| {
         let what = format!("{dc} cannot become the home of {name}");
@@ -43,26 +61,28 @@ pub(super) fn move_home(
     if let Some(role) = Hosts::new(state, view).missing_role(app, dc) {
         return refuse(format!("no node there may have the {role} role"), "add a node there");
     }
-    let mut result = format!("{name} is at home in {dc}");
-    for (store, shard) in shards_of(name, state) {
+    for (index, (store, shard)) in shards_of(name, state).enumerate() {
         if let Some(node) = shard.placement.primary.filter(|it| state.is_away(*it, Some(dc))) {
             let (store, node) = (store.kind.describe(name), state.node_name(node));
-            result += &format!("; warning: {store} stays on {node} until `ctl rebalance unpin`");
+            let warning = format!("; warning: {store} stays on {node} until `ctl rebalance unpin`");
+            if index == 0 && has_preferences && app.home.is_some() {
+                operation.result = format!("{name} prefers {dc}{warning}, and the app with it");
+                return Ok(Some(operation));
+            }
+            operation.result += &warning;
         }
     }
-    let (app, home) = (name.to_owned(), dc.to_owned());
-    let set = PlacementCommand::SetAppHome { app: app.clone(), dc: Some(home.clone()) };
+    let start = has_preferences.then(|| prefer(Some((dc.to_owned(), MovePhase::Copying))));
+    operation.initial = Vec::from_iter(start);
+    if !has_preferences || app.home.is_none() {
+        let set = PlacementCommand::SetAppHome { app: name.to_owned(), dc: Some(dc.to_owned()) };
+        operation.initial.push(Command::Placement(set));
+    }
     let step = format!("wait for the primaries and processes to reach {dc}");
-    Ok(Some(NewOperation {
-        kind: "home".to_owned(),
-        summary: format!("move the home of {name} to {dc}"),
-        result,
-        // Not the app's subject, under which the scheduler leaves its primaries alone.
-        subjects: vec![format!("home/{name}")],
-        initial: vec![Command::Placement(set)],
-        steps: vec![StepRecord::new(step, Work::AtHome { app, dc: home }, drain_step_ms(state))],
-        compensation: Vec::new(),
-    }))
+    let work = Work::AtHome { app: name.to_owned(), dc: dc.to_owned() };
+    operation.steps.push(StepRecord::new(step, work, drain_step_ms(state)));
+    operation.summary = format!("move the home of {name} to {dc}");
+    Ok(Some(operation))
 }
 
 pub(super) fn set_region(

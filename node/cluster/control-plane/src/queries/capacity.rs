@@ -8,6 +8,7 @@ use rung_proto::{NodeId, Role};
 
 use crate::queries::cpu::{self, RoleUse};
 use crate::queries::growth::Growth;
+use crate::queries::regions::has_single_cache;
 use crate::queries::roles::{candidates, owners};
 use crate::queries::view::View;
 use crate::state::rules::rules;
@@ -72,12 +73,27 @@ pub fn tiers(state: &State, view: &View) -> Vec<TierCapacity> {
                 nodes.push(soft);
             }
         }
+        if nodes.iter().any(|soft| takes_load(soft.node, role, state)) {
+            nodes.retain(|soft| takes_load(soft.node, role, state));
+        }
         Tier { role, nodes, cpu, state, view }.report()
     };
     let mut tiers: Vec<_> = TIERS.into_iter().filter_map(report).collect();
     let rank = |tier: &TierCapacity| tier.headroom.max(EXHAUSTED);
     tiers.sort_by(|a, b| rank(&a.0).total_cmp(&rank(&b.0)).then(b.1.total_cmp(&a.1)));
     tiers.into_iter().map(|(tier, _)| tier).collect()
+}
+
+/// Whether a node is near the home of an app that uses the role. Other roles work everywhere.
+fn takes_load(node: NodeId, role: Role, state: &State) -> bool {
+    state.apps.values().any(|app| match role {
+        Role::Web | Role::Worker => app.processes().any(|it| {
+            role_of(it) == role && app.want(it) > 0 && !state.is_away(node, app.home_of(it))
+        }),
+        Role::Cache if has_single_cache(app) => !state.is_away(node, app.home.as_deref()),
+        Role::Cache => app.cache().is_some(),
+        _ => true,
+    })
 }
 
 /// Whether a web instance of the app is busy computing, or has reached its CPU limit.
@@ -268,10 +284,12 @@ impl Tier<'_> {
             return Some(format!("deploy {} with `[db] reads = \"replicas\"`", database.name));
         }
         let wider = owners(role, state, view).len() + 1;
+        let mut home = None;
         let command = match role {
             Role::Web | Role::Worker if resource == Resource::Cpu => {
                 let (name, process) = largest(resource)?;
                 let app = state.apps.get(name)?;
+                home = app.home_of(process);
                 let more = app.want(process) + 1;
                 let range =
                     app.scale(process).map(|it| format!("{more}..{}", it.max.max(more + 1)));
@@ -294,8 +312,12 @@ impl Tier<'_> {
             Role::Db => format!("shard split {}", largest(Resource::Disk)?.0),
             _ => return None,
         };
-        let has_spare = candidates(role, state, view).iter().any(|it| !state.owns(it.id, role));
-        Some(format!("{}`ctl {command}`", if has_spare { "" } else { "add a node, then " }))
+        let mut spare = candidates(role, state, view).into_iter().map(|node| node.id);
+        Some(match (spare.any(|it| !state.owns(it, role) && !state.is_away(it, home)), home) {
+            (true, _) => format!("`ctl {command}`"),
+            (false, Some(dc)) => format!("add a node in {dc}, then `ctl {command}`"),
+            (false, None) => format!("add a node, then `ctl {command}`"),
+        })
     }
 
     /// The quotas of stores, and the node limits that have been reached.

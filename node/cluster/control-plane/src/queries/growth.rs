@@ -120,8 +120,12 @@ impl<'a> Growth<'a> {
     }
 
     fn add_processes(&mut self, app: &'a AppRecord, process: Option<&'a str>) {
-        let Self { role, nodes, state, view, .. } = *self;
-        let instances = state.processes_of(&app.name, process);
+        let Self { role, state, view, .. } = *self;
+        let is_at_home = |node| !state.is_away(node, app.home_of(process));
+        let mut hosts = candidates(role, state, view);
+        hosts.retain(|node| is_at_home(node.id));
+        let nodes = hosts.len() as u32;
+        let instances = state.processes_of(&app.name, process).filter(|it| is_at_home(it.node));
         let statuses = instances.filter_map(|it| view.instance(it.node, it.id));
         let (current, averages): (Vec<Usage>, Vec<Usage>) =
             statuses.filter_map(|it| it.usage.zip(it.average_usage)).unzip();
@@ -131,7 +135,6 @@ impl<'a> Growth<'a> {
         }
         let mean =
             |all: &[Usage]| all.iter().map(|it| it.millicpus).sum::<u32>() / all.len() as u32;
-        let hosts = candidates(role, state, view);
         let hosts = || hosts.iter().filter_map(|it| Some(view.soft.get(&it.id)?.host));
         let mut count = nodes;
         if [&current, &averages].iter().all(|all| cpu::ONE_THREAD.contains(&mean(all))) {

@@ -8,7 +8,7 @@ use rung_proto::{Code, Failure, NodeId, Role};
 
 use super::progress::Progress;
 use super::view::View;
-use crate::state::regions::{DcPair, Regions};
+use crate::state::regions::{DcPair, MovePhase, Regions};
 use crate::state::{AppRecord, DatabaseRecord, ShardRecord, State, StoreKind};
 
 /// The shortest round trip that a live node reports for each pair, in microseconds.
@@ -81,8 +81,22 @@ fn strays(app: &AppRecord, state: &State, view: &View) -> Vec<Stray> {
     strays
 }
 
+/// What a move to `dc` is waiting for.
+fn obstacle(dc: &str, phase: MovePhase) -> String {
+    match phase {
+        MovePhase::Blocked => format!("a link to {dc} or its replica is down"),
+        MovePhase::Waiting { .. } => format!("{dc} has not been healthy for long enough"),
+        MovePhase::Copying => format!("no replica in {dc} can take over yet"),
+        MovePhase::Starting => format!("the instances in {dc} are starting"),
+    }
+}
+
 /// Whether everything that the scheduler moves has reached the home `dc`.
 pub(crate) fn at_home(name: &str, dc: &str, state: &State, view: &View) -> Progress {
+    let destination = state.apps.get(name).and_then(|app| app.relocation.destination.as_ref());
+    if let Some((_, phase)) = destination.filter(|it| it.0 == dc) {
+        return Progress::Waiting(obstacle(dc, *phase));
+    }
     let Some(app) = state.apps.get(name).filter(|app| app.home.as_deref() == Some(dc)) else {
         let failure = Failure::new(Code::Precondition, format!("{name} did not reach {dc}"));
         let why = "the data center became unavailable, or the app changed";
@@ -104,6 +118,10 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     for app in state.apps.values() {
         let (name, Some(manifest)) = (&app.name, app.current_manifest()) else { continue };
         if let Some(home) = &app.home {
+            if let Some((dc, phase)) = &app.relocation.destination {
+                let message = format!("{name} has not moved to {dc}: {}", obstacle(dc, *phase));
+                warn("home", message, "wait, or choose another home with `ctl app home`");
+            }
             for Stray { what, remedy } in strays(app, state, view) {
                 let default = "if this lasts, add or uncordon a node there, or run `ctl app home`";
                 warn(

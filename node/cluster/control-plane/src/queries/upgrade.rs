@@ -105,7 +105,7 @@ pub fn preferred_primary(shard: &ShardRecord, state: &State, view: &View) -> Opt
     })
 }
 
-/// The replica that can take over if `node` is the primary, preferably in its data center.
+/// The replica that can take over if `node` is the primary, preferably a near one.
 pub(crate) fn successor(
     group: GroupId,
     node: NodeId,
@@ -118,7 +118,8 @@ pub(crate) fn successor(
         view.is_current(*id, group)
             && view.copy(*id, group).is_some_and(|it| it.kind == CopyKind::Replica)
     };
-    primary.voters.iter().copied().filter(can_lead).min_by_key(|id| (dc(id) != dc(&node), *id))
+    let distance = |id: &NodeId| (state.is_away(*id, dc(&node)), dc(id) != dc(&node), *id);
+    primary.voters.iter().copied().filter(can_lead).min_by_key(distance)
 }
 
 /// Whether a node may still return to an older binary, which a newer format would lock out of

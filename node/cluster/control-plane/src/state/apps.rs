@@ -162,6 +162,8 @@ pub struct AppRecord {
     /// The data center in whose region its primaries, cache, workers and cron jobs belong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
+    #[serde(default, skip_serializing_if = "super::regions::Relocation::is_default")]
+    pub relocation: super::regions::Relocation,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.

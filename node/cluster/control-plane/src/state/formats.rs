@@ -15,7 +15,7 @@ use crate::state::command::{
 use crate::state::database_upgrades::{self, UpgradeCommand, UpgradeJob, UpgradeWork};
 use crate::state::idempotency::{self, Decision};
 use crate::state::operation::{NewOperation, StepRecord, Work};
-use crate::state::regions::Regions;
+use crate::state::regions::{Regions, Relocation};
 use crate::state::rules::rules;
 use crate::state::{Pin, PublicAddress, RoleRecord, Scheduling, State, citus, role_of, staging};
 
@@ -89,6 +89,7 @@ impl Command {
             | Command::AssignRole { role, .. }
             | Command::ReleaseRole { role, .. } => role.format(),
             Command::StartOperation(new) => new.format(),
+            Command::Placement(PlacementCommand::SetRelocation { .. }) => Relocation::FORMAT,
             Command::Placement(PlacementCommand::SetAppHome { .. })
             | Command::Scheduler(
                 SchedulerCommand::SetDistant(_) | SchedulerCommand::NameRegion { .. },

@@ -40,6 +40,50 @@ impl Regions {
     }
 }
 
+/// An app's preferred home, and the progress of a move to another home.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Relocation {
+    /// Set only by `ctl app home`.
+    pub preferred: Option<String>,
+    /// The preferred home or that of a pinned primary, while the app could run there but does not.
+    pub destination: Option<(String, MovePhase)>,
+    /// Since when only another region can have both the primary and the requests.
+    pub unusable_since_ms: Option<u64>,
+    /// When the latest automatic return began.
+    pub returned_ms: Option<u64>,
+    /// The number of consecutive returns that another outage followed.
+    pub flaps: u32,
+}
+
+/// The steps of a planned move. After the last one, the home changes and the primaries follow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MovePhase {
+    /// A link to the destination is cut, or its replicas are down.
+    Blocked,
+    /// The destination must stay healthy for some time.
+    Waiting { since_ms: u64 },
+    /// Each shard gets a voter there.
+    Copying,
+    /// The web instances start there.
+    Starting,
+}
+
+impl Relocation {
+    pub const FORMAT: u32 = 20;
+
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether the passing of time alone can change it.
+    pub fn has_timer(&self) -> bool {
+        self.unusable_since_ms.is_some()
+            || matches!(self.destination, Some((_, MovePhase::Waiting { .. })))
+    }
+}
+
 impl AppRecord {
     /// The home to which load balancers send its requests.
     pub fn web_home(&self) -> Option<&str> {
@@ -57,6 +101,29 @@ impl AppRecord {
 impl State {
     pub fn home(&self, app: &str) -> Option<&str> {
         self.apps.get(app)?.home.as_deref()
+    }
+
+    /// The data center in whose region each of an app's shards needs a voter.
+    pub fn replica_home(&self, app: &str) -> Option<&str> {
+        match &self.apps.get(app)?.relocation.destination {
+            Some((dc, MovePhase::Copying | MovePhase::Starting)) => Some(dc),
+            _ => self.home(app),
+        }
+    }
+
+    /// `home`, if one of these nodes is in its region. Instances elsewhere are then only warm.
+    pub fn occupied_home<'a>(
+        &self,
+        home: Option<&'a str>,
+        mut nodes: impl Iterator<Item = NodeId>,
+    ) -> Option<&'a str> {
+        home.filter(|_| nodes.any(|node| !self.is_away(node, home)))
+    }
+
+    /// The number of an app's processes on these nodes, without the warm ones.
+    pub fn count_active(&self, home: Option<&str>, nodes: &[NodeId]) -> usize {
+        let home = self.occupied_home(home, nodes.iter().copied());
+        nodes.iter().filter(|node| !self.is_away(**node, home)).count()
     }
 
     /// Whether an instance reads its node's embedded replica at `session`, without a round trip.

@@ -133,6 +133,16 @@ impl State {
         self.max_replica_count(role).max(self.scheduling.pool(role).size as usize)
     }
 
+    /// The apps and databases on whose placement an operation relies.
+    pub(crate) fn locked_apps(&self) -> BTreeSet<&str> {
+        let running = self.operations.values().filter(|it| !it.state.is_finished());
+        let subjects = running.flat_map(|it| &it.subjects).filter_map(|subject| {
+            subject.strip_prefix("database/").or_else(|| subject.strip_prefix("app/"))
+        });
+        let staged = self.databases.values().filter(|store| store.staging.is_some());
+        subjects.chain(staged.map(DatabaseRecord::owner)).collect()
+    }
+
     /// Whether moves that only improve the balance are allowed.
     pub fn may_rebalance(&self) -> bool {
         self.format >= Scheduling::FORMAT && !self.scheduling.paused

@@ -45,7 +45,9 @@ fn judge(
     };
     let is_stable =
         |it: &InstanceStatus| it.state == InstanceState::Healthy && !it.is_crash_looping;
-    let stable = instances.iter().filter(|(_, status)| is_stable(status)).count();
+    let stable = instances.iter().filter(|(_, status)| is_stable(status));
+    let home = app.home_of(worker);
+    let stable = state.count_active(home, &Vec::from_iter(stable.map(|(record, _)| record.node)));
     let want = app.want(worker) as usize;
     // A deploy reports the failure of its own instances, and rolls back.
     let crashing = instances.iter().find(|(record, status)| {
@@ -57,7 +59,7 @@ fn judge(
     let is_finishing =
         worker.is_some() && instances.iter().any(|(_, it)| it.state == InstanceState::Draining);
     let (summary, extra_delay_ms) = match crashing {
-        Some((record, _)) if stable < want => {
+        Some((record, _)) if stable < want || state.is_away(record.node, home) => {
             let node = state.node_name(record.node);
             (format!("{name} keeps failing on {node} ({stable} of {want} healthy)"), 0)
         }

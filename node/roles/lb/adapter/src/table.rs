@@ -88,7 +88,7 @@ pub fn routes<'a>(
         let instance_releases = instance_releases(&instances);
         let rollout = watched(app, &instance_releases, state);
         set_standby(&mut targets, |id| !rollout.incoming.contains(&id));
-        set_warm(&mut targets, |node| state.is_away(node, app.web_home()));
+        set_warm(&mut targets, app.want(None), |node| state.is_away(node, app.web_home()));
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
         let routing = manifest.and_then(|it| it.web.routing.clone()).unwrap_or_default();
@@ -188,11 +188,19 @@ fn set_standby(targets: &mut [Target], is_old: impl Fn(InstanceId) -> bool) {
     }
 }
 
-/// While an instance at the app's home is ready, the distant ones are only kept warm.
-fn set_warm(targets: &mut [Target], is_away: impl Fn(NodeId) -> bool) {
-    if targets.iter().any(|it| it.state == TargetState::Ready && !is_away(it.node)) {
-        let running = targets.iter_mut().filter(|it| it.state != TargetState::Draining);
-        running.filter(|it| is_away(it.node)).for_each(|it| it.state = TargetState::Warm);
+/// While an instance at the app's home is ready, the distant ones are only kept warm. A former
+/// home, which still has several, serves until the new one has all `wanted` instances.
+fn set_warm(targets: &mut [Target], wanted: u32, is_away: impl Fn(NodeId) -> bool) {
+    let ready = || targets.iter().filter(|it| it.state == TargetState::Ready);
+    let at_home = ready().filter(|it| !is_away(it.node)).count();
+    let is_needed = |target: &Target| {
+        at_home == 0
+            || at_home < wanted as usize && ready().filter(|it| it.dc == target.dc).count() > 1
+    };
+    let is_warm =
+        |it: &Target| it.state != TargetState::Draining && is_away(it.node) && !is_needed(it);
+    for index in Vec::from_iter((0..targets.len()).filter(|index| is_warm(&targets[*index]))) {
+        targets[index].state = TargetState::Warm;
     }
 }
 

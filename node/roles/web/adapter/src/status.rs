@@ -53,10 +53,10 @@ fn range(scale: Scale) -> Range {
     Range { min, max, target_wait_ms }
 }
 
-/// The processes of a kind, and how many of them are healthy.
+/// The processes of a kind, and how many of them are healthy and not only kept warm.
 fn instances(app: &str, process: Option<&str>, state: &State, view: &View) -> (Vec<Instance>, u32) {
     let mut instances = Vec::new();
-    let mut healthy = 0;
+    let mut healthy = Vec::new();
     for placed in state.processes_of(app, process) {
         let told = view.instance(placed.node, placed.id).filter(|_| view.is_up(placed.node));
         let shown = match told {
@@ -67,7 +67,7 @@ fn instances(app: &str, process: Option<&str>, state: &State, view: &View) -> (V
             None => InstanceState::Failed,
         };
         if shown == InstanceState::Healthy && !placed.drain {
-            healthy += 1;
+            healthy.push(placed.node);
         }
         instances.push(Instance {
             id: placed.id,
@@ -81,7 +81,8 @@ fn instances(app: &str, process: Option<&str>, state: &State, view: &View) -> (V
             usage: told.and_then(|told| told.usage),
         });
     }
-    (instances, healthy)
+    let home = state.apps.get(app).and_then(|app| app.home_of(process));
+    (instances, state.count_active(home, &healthy) as u32)
 }
 
 /// Resource limits that instances have reached, or that their nodes cannot enforce.

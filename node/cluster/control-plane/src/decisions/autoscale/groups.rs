@@ -224,11 +224,7 @@ impl Autoscaler {
             record.map(|it| it.dc.clone()).unwrap_or_default()
         };
         let is_away = |node| state.is_away(node, app.web_home());
-        let (away, hosts): (Vec<_>, Vec<_>) =
-            candidates(Role::Web, state, view).into_iter().partition(|node| is_away(node.id));
-        let warm =
-            std::collections::BTreeSet::from_iter(away.iter().map(|node| &node.dc)).len() as u32;
-        let hosts = hosts.into_iter();
+        let hosts = candidates(Role::Web, state, view).into_iter().filter(|it| !is_away(it.id));
         let mut serving: BTreeMap<String, u32> = hosts.map(|node| (dc(node.id), 0)).collect();
         for record in state.processes_of(&app.name, None) {
             if !record.drain && view.is_healthy(record.node, record.id) && !is_away(record.node) {
@@ -258,7 +254,7 @@ impl Autoscaler {
             reports.flat_map(|(_, soft)| &soft.sessions).filter(|it| it.database == app.name);
         let sessions =
             reports.max_by_key(|it| it.used).map(|it| Sessions { used: it.used, max: it.max });
-        Some(Requests { at_ms, balancers, serving, warm, are_movable, sessions })
+        Some(Requests { at_ms, balancers, serving, are_movable, sessions })
     }
 }
 
@@ -355,7 +351,10 @@ struct Processes {
 impl Processes {
     fn of(app: &str, process: Option<&str>, state: &State, view: &View) -> Self {
         let mut all = Self::default();
-        for record in state.processes_of(app, process).filter(|record| !record.drain) {
+        let running = || state.processes_of(app, process).filter(|record| !record.drain);
+        let home = state.apps.get(app).and_then(|app| app.home_of(process));
+        let home = state.occupied_home(home, running().map(|record| record.node));
+        for record in running().filter(|record| !state.is_away(record.node, home)) {
             let told = view.instance(record.node, record.id).filter(|_| view.is_up(record.node));
             match told {
                 Some(told) if told.state == InstanceState::Healthy => {

@@ -42,8 +42,6 @@ pub struct Requests {
     pub serving: BTreeMap<String, u32>,
     /// Whether running instances can move to the data center that needs them.
     pub are_movable: bool,
-    /// The data centers outside `serving`, each of which keeps an idle instance.
-    pub warm: u32,
     /// Absent unless each instance has its own sessions on PostgreSQL.
     pub sessions: Option<Sessions>,
 }
@@ -162,10 +160,6 @@ impl Pace {
             _ if idle => 0.0,
             // A request waits, and there is nobody to answer it.
             _ if seen.wanted == 0 => 1.0,
-            // Warm instances are placed before a second one at home.
-            processes if requests.warm > 0 && whole(processes) > 1 => {
-                self.needed(processes, requests) + f64::from(requests.warm)
-            }
             processes => self.needed(processes, requests),
         };
         let sees = self.describe(seen, now, latency_ms);

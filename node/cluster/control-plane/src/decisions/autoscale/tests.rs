@@ -430,7 +430,7 @@ proptest! {
                 };
                 let serving = [("0".to_owned(), serving), ((g % 2).to_string(), consumers)].into();
                 let (at_ms, balancers) = (now_ms, vec![told; 2]);
-                Load::Requests(Some(Requests { at_ms, balancers, serving, warm: 0, are_movable: true, sessions: None }))
+                Load::Requests(Some(Requests { at_ms, balancers, serving, are_movable: true, sessions: None }))
             } else {
                 Load::Jobs(Some(Jobs {
                     at_ms: now_ms, node: NodeId(a % 2), since_ms: 1, arrived: b, finished: c,

@@ -1,4 +1,4 @@
-//! Moves of replicas from full and heavily loaded nodes.
+//! Moves of replicas from full and heavily loaded nodes, and to the main data center.
 
 use rung_proto::NodeId;
 
@@ -52,6 +52,39 @@ impl Pool<'_, '_> {
         })
     }
 
+    /// Moves a replica of each shard that has its majority outside the main data center.
+    pub(super) fn gather_majorities(&mut self, max_moves: usize) {
+        let limit = self.moves.len() + max_moves;
+        for shard in 0..self.shards.len() {
+            if self.moves.len() < limit
+                && let Some((from, to)) = self.move_to_main_dc(&self.shards[shard])
+                && self.move_replica(shard, from, to, Reason::Balance)
+            {
+                self.admit(to);
+            }
+        }
+    }
+
+    fn move_to_main_dc(&self, shard: &Shard) -> Option<(usize, usize)> {
+        let (main_dc, nodes) = (self.cluster.main_dc?, &self.cluster.nodes);
+        let mut sources = self.cluster.indexes_of(shard.set.staying());
+        let count = sources.len();
+        sources.retain(|node| nodes[*node].dc != main_dc);
+        let is_free = shard.is_settled && !shard.is_planned && shard.set.pinned.is_empty();
+        if !is_free || count < 3 || sources.len() * 2 <= count {
+            return None;
+        }
+        let targets = (0..nodes.len()).filter(|to| {
+            let (node, share) = (&nodes[*to], &self.shares[*to]);
+            let accepts = share.is_open && (share.is_member || self.may_grow());
+            accepts && node.dc == main_dc && node.free_share(shard.bytes) >= ROOMY
+        });
+        sources.retain(|node| shard.next_leader() != Some(self.id(*node)));
+        let moves = targets.flat_map(|to| sources.iter().map(move |from| (*from, to)));
+        let allowed = moves.filter(|(from, to)| self.may_move(shard, *from, *to));
+        allowed.min_by_key(|(_, to)| (!self.shares[*to].is_member, self.shares[*to].load as u64))
+    }
+
     /// Moves replicas from the fullest members to the emptiest. Each move evens out the pool, or
     /// evens out the nodes' whole load at no cost to the pool, so the process ends.
     pub(super) fn balance_replicas(&mut self, max_moves: usize) {
@@ -95,12 +128,14 @@ impl Pool<'_, '_> {
         }
         // Where all disks are short of space, a target need only be as good as the source.
         let min_free = ROOMY.min(self.cluster.nodes[from].free_share(0.0) - 0.01);
+        let leaves_main_dc = self.cluster.main_dc == Some(giver.dc) && taker.dc != giver.dc;
         let rank = |index: &usize| {
             let shard = &self.shards[*index];
             let (cost, leads) = (target.cost(shard.bytes), shard.leader() == Some(self.id(from)));
             let is_free = shard.is_settled && shard.set.handover.is_none();
             let fits = self.cluster.nodes[to].free_share(shard.bytes) >= min_free;
-            let is_allowed = is_free && fits && !(leads && shard.is_busy);
+            let keeps_majority = !leaves_main_dc || shard.set.staying().count() < 3;
+            let is_allowed = is_free && fits && keeps_majority && !(leads && shard.is_busy);
             (is_allowed && is_gain(shard.bytes) && self.may_move(shard, from, to))
                 .then(|| (!leads, !shard.is_planned, cost.min(gap - cost) as u64, *index))
         };
@@ -122,8 +157,14 @@ impl Pool<'_, '_> {
         let is_spread = |witness| in_dc(to.dc, witness) < in_dc(from.dc, witness);
         let leaves_home =
             || set.home.as_ref() == Some(&from.record.dc) && in_dc(from.dc, None) == 1;
+        let is_away = |node| self.is_away(shard, node);
+        let has_spare_at_home = || {
+            self.cluster.main_dc == Some(to.dc)
+                && shard.leader() != Some(from.record.id)
+                && in_dc(from.dc, None) > 1
+        };
         (from.dc == to.dc || is_spread(None) && is_spread(shard.record.witness) && !leaves_home())
-            && (self.is_away(shard, from.record.id) || !self.is_away(shard, to.record.id))
+            && (is_away(from.record.id) || !is_away(to.record.id) || has_spare_at_home())
             && !shard.has_failed(to.record.id)
             && to.fits(shard)
             && shard.can_run(to.record.id, self.cluster)

@@ -1,6 +1,6 @@
 //! The nodes and shards of one planning pass, with the planned moves applied.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use rung_api::soft::{CopyKind, CopyStatus, HostStatus};
@@ -13,7 +13,7 @@ use crate::queries::lifecycle::ReplicaState;
 use crate::queries::links::CutLinks;
 use crate::queries::storage::is_on_probation;
 use crate::queries::view::View;
-use crate::queries::{roles, upgrade};
+use crate::queries::{majorities, roles, upgrade};
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::rules::reserved_bytes;
 use crate::state::{DatabaseRecord, NodeRecord, ReplicaSet, ShardRecord, State, StoreKind};
@@ -31,6 +31,8 @@ pub(super) struct Cluster<'a> {
     pub nodes: Vec<Node<'a>>,
     pub data_centers: usize,
     pub links: CutLinks,
+    /// The one of two data centers that should have all majorities.
+    pub main_dc: Option<usize>,
     indexes: BTreeMap<NodeId, usize>,
     shards: BTreeMap<Role, Vec<Shard<'a>>>,
 }
@@ -62,8 +64,10 @@ pub(super) struct Shard<'a> {
     pub number: u32,
     pub record: &'a ShardRecord,
     pub set: ReplicaSet,
-    /// The home of its app, unless an operator has chosen the primary.
+    /// The home of its app, unless an operator has chosen a primary elsewhere.
     pub home: Option<&'a str>,
+    /// Where it needs a replica. It differs from `home` while the app prepares to move.
+    pub replica_home: Option<&'a str>,
     pub primary: Option<(NodeId, &'a CopyStatus)>,
     pub bytes: f64,
     /// A handover would close sessions or abort transactions.
@@ -144,7 +148,9 @@ impl<'a> Cluster<'a> {
         let nodes = state.nodes.values().map(node).collect();
         let indexes = state.nodes.keys().copied().zip(0..).collect();
         let (data_centers, shards) = (dcs.len(), BTreeMap::new());
-        let mut cluster = Self { state, view, nodes, data_centers, links, indexes, shards };
+        let main_dc = majorities::main_dc(state, view).and_then(|dc| dcs.get(dc).copied());
+        let mut cluster =
+            Self { state, view, nodes, data_centers, links, main_dc, indexes, shards };
         let shards = observed_shards(state, view);
         let scales = scales(&cluster.nodes, &shards, |host| host.disk_total);
         cluster.nodes.iter_mut().zip(scales).for_each(|(node, scale)| node.scale = scale);
@@ -198,13 +204,20 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// A primary that is pinned at the app's destination returns together with the app.
+fn primary_home<'a>(
+    store: &DatabaseRecord,
+    shard: &ShardRecord,
+    state: &'a State,
+) -> Option<&'a str> {
+    let app = state.apps.get(store.owner())?;
+    let mut dcs = app.home.iter().chain(app.relocation.destination.iter().map(|it| &it.0));
+    let is_near = |pin| dcs.any(|dc| !state.is_away(pin, Some(dc)));
+    app.home.as_deref().filter(|_| shard.placement.primary.is_none_or(is_near))
+}
+
 fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
-    let running = state.operations.values().filter(|it| !it.state.is_finished());
-    let subjects = running.flat_map(|it| &it.subjects).filter_map(|subject| {
-        subject.strip_prefix("database/").or_else(|| subject.strip_prefix("app/"))
-    });
-    let staged = state.databases.values().filter(|store| store.staging.is_some());
-    let locked: BTreeSet<&str> = subjects.chain(staged.map(DatabaseRecord::owner)).collect();
+    let locked = state.locked_apps();
     let is_upgrading = upgrade::running(state).is_some();
     let mut shards = Vec::new();
     for store in state.databases.values() {
@@ -214,7 +227,9 @@ fn observed_shards<'a>(state: &'a State, view: &'a View) -> Vec<Shard<'a>> {
             number: *number,
             record,
             set: record.placement.clone(),
-            home: state.home(store.owner()).filter(|_| record.placement.primary.is_none()),
+            home: primary_home(store, record, state),
+            replica_home:
+                state.replica_home(store.owner()).filter(|_| record.placement.primary.is_none()),
             primary: None,
             bytes: 0.0,
             is_busy: false,
@@ -441,7 +456,7 @@ impl<'a, 'c> Pool<'a, 'c> {
     }
 
     pub fn is_away(&self, shard: &Shard, node: NodeId) -> bool {
-        self.cluster.state.is_away(node, shard.home)
+        self.cluster.state.is_away(node, shard.replica_home)
     }
 
     pub fn may_grow(&self) -> bool {

@@ -21,6 +21,11 @@ struct Handover {
     to: usize,
 }
 
+/// Whether the latest handover timed out, and the next one is not due yet.
+pub(crate) fn has_failed_handover(set: &ReplicaSet, now_ms: u64) -> bool {
+    set.handover.is_none() && now_ms.abs_diff(set.handover_ms) <= 2 * TIMEOUT_MS
+}
+
 impl Pool<'_, '_> {
     /// Ends handovers, and starts those that do not depend on the balance.
     pub(super) fn direct_primaries(&mut self, max_moves: usize) {
@@ -55,11 +60,13 @@ impl Pool<'_, '_> {
         if self.is_chosen(shard, from) {
             return None;
         }
-        if self.is_away(shard, leader) {
-            let is_due = !shard.is_locked && self.since_handover(shard) > 2 * TIMEOUT_MS;
+        if self.cluster.state.is_away(leader, shard.home) {
+            let now_ms = self.cluster.view.now_ms;
+            let is_due = !shard.is_locked && !has_failed_handover(&shard.set, now_ms);
             let suitable =
                 self.successors(shard).filter(|it| is_due && self.is_suitable(shard, *it));
-            return Some((suitable.min()?, Reason::Required));
+            let to = suitable.min_by_key(|it| (!self.is_chosen(shard, *it), *it))?;
+            return Some((to, Reason::Required));
         }
         Some((*self.optional_successors(shard).first()?, Reason::Handover))
     }
@@ -158,13 +165,14 @@ impl Pool<'_, '_> {
         if is_held || !shard.is_settled || self.since_handover(shard) < DELAY_MS {
             return Vec::new();
         }
-        self.successors(shard).filter(|node| self.is_suitable(shard, *node)).collect()
+        let suitable = self.successors(shard).filter(|node| self.is_suitable(shard, *node));
+        suitable.filter(|node| self.is_chosen(shard, *node)).collect()
     }
 
     fn is_suitable(&self, shard: &Shard, node: usize) -> bool {
         self.shares[node].is_open
             && self.cluster.nodes[node].cut_links == 0
-            && self.is_chosen(shard, node)
+            && !self.cluster.state.is_away(self.id(node), shard.home)
     }
 
     /// Whether a primary on this node agrees with the operator's choice, or else the app's home.
@@ -172,7 +180,7 @@ impl Pool<'_, '_> {
         let record = self.cluster.nodes[node].record;
         match shard.set.primary {
             Some(primary) => primary == record.id,
-            None if shard.home.is_some() => !self.is_away(shard, record.id),
+            None if shard.home.is_some() => !self.cluster.state.is_away(record.id, shard.home),
             None => shard.set.home.as_ref().is_none_or(|dc| *dc == record.dc),
         }
     }

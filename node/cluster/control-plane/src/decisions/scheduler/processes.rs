@@ -63,9 +63,10 @@ impl<'a> Layout<'a> {
         }
         let mut searches = 0;
         for group in &mut groups {
-            let kept: u32 = group.on.values().sum();
-            if kept != group.want {
-                let may_search = kept < group.want && searches < MAX_SEARCHES;
+            group.add_distant_processes(&hosts);
+            let is_short = group.is_short(&hosts);
+            if is_short || group.on.values().sum::<u32>() > group.want {
+                let may_search = is_short && searches < MAX_SEARCHES;
                 distribute::distribute(group, &mut hosts, may_search);
                 searches += usize::from(may_search && group.starts_processes(&hosts));
             }
@@ -76,6 +77,12 @@ impl<'a> Layout<'a> {
     pub fn groups_of(&self, app: &str) -> &[Group<'a>] {
         let start = self.groups.partition_point(|it| it.app.name.as_str() < app);
         &self.groups[start..self.groups.partition_point(|it| it.app.name.as_str() <= app)]
+    }
+
+    /// Whether an app's web processes can run in the region of `dc`.
+    pub fn can_serve_in(&self, app: &str, dc: &str) -> bool {
+        let mut web = self.groups_of(app).iter().filter(|group| group.process.is_none());
+        web.all(|group| group.can_run_in(dc, &self.hosts, self.state))
     }
 
     /// The number of a group's processes on each node, including data centers that the first

@@ -115,7 +115,7 @@ impl Pool<'_, '_> {
 
     /// Whether no replica is at the home of the shard's app.
     fn lacks_home(&self, shard: &Shard) -> bool {
-        shard.home.is_some() && shard.set.staying().all(|node| self.is_away(shard, node))
+        shard.replica_home.is_some() && shard.set.staying().all(|node| self.is_away(shard, node))
     }
 
     fn wanted_count(&self, shard: &Shard) -> usize {
@@ -266,9 +266,11 @@ impl Pool<'_, '_> {
             let load = units(share.load + share.cost(shard.bytes));
             let space = (node.free_share(shard.bytes) < ROOMY, load);
             let is_shaky = is_on_probation(id, self.cluster.view);
+            let main_dc = self.cluster.main_dc.filter(|_| self.wanted_count(shard) >= 3);
             let rank = (
                 present,
                 is_shaky,
+                space.0 || main_dc.is_some_and(|dc| dc != node.dc),
                 space,
                 !share.is_member,
                 units(node.load()),

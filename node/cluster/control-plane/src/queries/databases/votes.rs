@@ -32,7 +32,7 @@ pub fn best_voters(
         state.databases.values().filter(|it| it.shards.values().any(|it| it.group == shard.group));
     let has_choice =
         members.len() > voter_count(members.len()) && !state.scheduling.regions.is_empty();
-    let home = has_choice.then(|| state.home(stores.next()?.owner())).flatten();
+    let home = has_choice.then(|| state.replica_home(stores.next()?.owner())).flatten();
     for _ in 0..voter_count(members.len()) {
         let next = members.difference(&voters).copied().min_by_key(|node| {
             let in_dc = voters.iter().filter(|voter| dc(voter) == dc(node)).count();

@@ -344,7 +344,7 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
         let (on, process, unplaced) = (layout.counts(group), group.process, group.unplaced);
         if unplaced > 0 {
             let of = process.map_or_else(String::new, |name| format!(" of {name}"));
-            let all = app.want(process);
+            let all = group.want;
             let note = format!(
                 "no node is eligible for {unplaced} of {}{of}",
                 words::count(u64::from(all), "instance")
@@ -370,6 +370,9 @@ fn instance_count(
     state: &State,
     view: &View,
 ) -> Progress {
+    let layout = Layout::new(state, view);
+    let group = layout.groups_of(app).iter().find(|group| group.process == process);
+    let count = count + group.map_or(0, |group| group.want - group.app.want(process));
     let mut healthy = 0;
     let mut others = 0;
     for instance in state.processes_of(app, process) {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::{InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
+use crate::state::regions::Relocation;
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PlacementCommand {
@@ -16,4 +18,6 @@ pub enum PlacementCommand {
     SetHomes { role: Role, homes: BTreeSet<NodeId> },
     /// Records the home of an app.
     SetAppHome { app: String, dc: Option<String> },
+    /// Records an app's preferred home, and the progress of a move.
+    SetRelocation { app: String, record: Box<Relocation> },
 }

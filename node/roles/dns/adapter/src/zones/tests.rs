@@ -38,6 +38,7 @@ fn state() -> State {
     let app = AppRecord {
         history: Default::default(),
         home: None,
+        relocation: Default::default(),
         keeps_local_defaults: false,
         password_change: None,
         expires_ms: None,

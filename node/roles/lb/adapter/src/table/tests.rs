@@ -36,6 +36,7 @@ fn state() -> State {
     let app = AppRecord {
         history: Default::default(),
         home: None,
+        relocation: Default::default(),
         keeps_local_defaults: false,
         password_change: None,
         expires_ms: None,
@@ -185,4 +186,19 @@ fn each_new_instance_puts_one_old_instance_of_its_data_center_on_standby() {
     let mut targets = [(1, "west"), (2, "east"), (3, "east"), (10, "east")].map(ready);
     set_standby(&mut targets, |id| id.0 < 10);
     assert_eq!(targets.map(|it| it.state == TargetState::Standby), [false, true, false, false]);
+}
+
+#[test]
+fn a_former_home_serves_until_the_new_one_has_all_its_instances() {
+    let mut state = state();
+    state.scheduling.regions.distant.insert(("east".into(), "west".into()));
+    state.apps.get_mut("photos").unwrap().home = Some("east".into());
+    let members = members(&[(2, 1, Alive), (3, 1, Alive)]);
+    for (at_home, distant, serving) in [(0, 1, 1), (1, 1, 1), (1, 2, 3), (2, 2, 2)] {
+        let east = told(2, 1, &[(1, Healthy), (2, Healthy)][..at_home]);
+        let west = told(3, 1, &[(3, Healthy), (4, Healthy)][..distant]);
+        let table = routing_table(ME, &state, &members, &soft(vec![east, west]), |_| None);
+        let ready = table.apps[0].instances.iter().filter(|it| it.state == TargetState::Ready);
+        assert_eq!(ready.count(), serving, "{at_home} at home and {distant} distant");
+    }
 }

@@ -74,7 +74,6 @@ impl Site {
                 at_ms,
                 balancers,
                 serving,
-                warm: 0,
                 are_movable: true,
                 sessions,
             }))

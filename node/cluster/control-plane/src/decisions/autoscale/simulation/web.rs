@@ -140,7 +140,6 @@ impl App {
                 at_ms,
                 balancers,
                 serving,
-                warm: 0,
                 are_movable: true,
                 sessions: None,
             }))

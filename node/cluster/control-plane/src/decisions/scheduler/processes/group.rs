@@ -10,6 +10,7 @@ use crate::decisions::instances;
 use crate::queries::containers;
 use crate::queries::view::View;
 use crate::queries::volumes::Affinity;
+use crate::state::regions::MovePhase;
 use crate::state::rules::NODE_GRACE_MS;
 use crate::state::{AppRecord, InstanceRecord, State};
 
@@ -25,6 +26,16 @@ pub(super) struct Presence {
     pub places: u32,
 }
 
+/// The part that a data center has in a group with a home.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Zone {
+    Home,
+    /// The region to which the app is about to move. It gets the full count too.
+    Destination,
+    /// It has no workers, and at most one warm web process.
+    Distant,
+}
+
 /// Interchangeable processes.
 pub(crate) struct Group<'a> {
     pub app: &'a AppRecord,
@@ -34,6 +45,7 @@ pub(crate) struct Group<'a> {
     /// Whether old processes must exit before new ones start.
     pub is_exclusive: bool,
     pub affinity: Affinity,
+    /// The app's count, plus the processes outside its home.
     pub want: u32,
     /// The number of processes without a node.
     pub unplaced: u32,
@@ -48,8 +60,10 @@ pub(crate) struct Group<'a> {
     pub(super) moving: Option<(&'a InstanceRecord, &'a InstanceRecord)>,
     /// The percentage of requests by data center. Empty for an even distribution.
     traffic: Vec<u32>,
-    /// The data centers that are distant from its home. Empty while it cannot run at home.
-    pub(super) away: BTreeSet<usize>,
+    /// By data center. Empty without a home, and while it cannot run there.
+    zones: BTreeMap<usize, Zone>,
+    /// The wanted number of warm processes.
+    warm: u32,
     /// The nodes that cannot run its containers.
     unable: BTreeSet<NodeId>,
 }
@@ -89,7 +103,8 @@ impl<'a> Group<'a> {
             present: BTreeMap::new(),
             moving,
             traffic,
-            away: BTreeSet::new(),
+            zones: BTreeMap::new(),
+            warm: 0,
             unable: BTreeSet::new(),
         }
     }
@@ -129,12 +144,7 @@ impl<'a> Group<'a> {
                 here.current += 1;
             }
         }
-        if let Some(home) = self.app.home_of(self.process) {
-            let is_away = |host: &Host| state.is_away(host.node.id, Some(home));
-            if (0..hosts.len()).any(|it| !is_away(&hosts[it]) && self.may_start_on(hosts, it)) {
-                self.away = hosts.iter().filter(|it| is_away(it)).map(|it| it.dc).collect();
-            }
-        }
+        self.assign_zones(hosts, state);
         let mut present = std::mem::take(&mut self.present);
         for (index, here) in &mut present {
             let host = &hosts[*index];
@@ -142,23 +152,90 @@ impl<'a> Group<'a> {
             if affinity.allows(host.node.id, host.tiers[self.tier].may_keep) && !is_gone() {
                 let may_replace = here.outdated > 0 && !here.has_failed && self.can_run_on(host);
                 here.places = here.current.max(if may_replace { here.outdated } else { 0 });
-                here.places = here.places.min(self.vacancies(hosts, host.dc));
+                if self.zone(host.dc) != Zone::Home {
+                    here.places = here.places.min(self.vacancies(hosts, host.dc));
+                }
                 self.plan(hosts, *index, here.places);
             }
         }
         self.present = present;
     }
 
-    /// How many more processes a data center may get. A distant one has no workers, and one warm
-    /// web process as long as another remains for the home.
-    pub(super) fn vacancies(&self, hosts: &[Host], dc: usize) -> u32 {
-        if !self.away.contains(&dc) {
-            return u32::MAX;
+    fn assign_zones(&mut self, hosts: &[Host], state: &State) {
+        let app = self.app;
+        let home = app.home_of(self.process);
+        if !home.is_some_and(|dc| self.can_run_in(dc, hosts, state)) {
+            return;
         }
-        let warm =
-            || self.on.keys().map(|host| hosts[*host].dc).filter(|it| self.away.contains(it));
-        let has_spare = self.process.is_none() && warm().count() + 1 < self.want as usize;
-        u32::from(has_spare && warm().all(|it| it != dc))
+        let destination = app.relocation.destination.as_ref();
+        let destination =
+            destination.filter(|it| it.1 == MovePhase::Starting && self.starts_ahead());
+        for host in hosts {
+            self.zones.entry(host.dc).or_insert_with(|| match destination {
+                _ if !state.is_away(host.node.id, home) => Zone::Home,
+                Some((dc, _)) if !state.is_away(host.node.id, Some(dc)) => Zone::Destination,
+                _ => Zone::Distant,
+            });
+        }
+        if self.process.is_none() && self.want > 1 {
+            self.warm = self.zones.values().filter(|zone| **zone == Zone::Distant).count() as u32;
+        }
+    }
+
+    /// Adds the processes outside the home to the count, once the load of all hosts is known. As
+    /// with any second process, the first warm one starts even if it does not fit.
+    pub(super) fn add_distant_processes(&mut self, hosts: &[Host]) {
+        if self.warm > 0 {
+            let mut distant =
+                (0..hosts.len()).filter(|it| self.zone(hosts[*it].dc) == Zone::Distant);
+            let fitting = distant.clone().filter(|it| {
+                let fits = hosts[*it].fits(hosts[*it].load.plus(self.demand, 1));
+                self.count(*it) > 0 || fits && self.may_start_on(hosts, *it)
+            });
+            let dcs = BTreeSet::from_iter(fitting.map(|it| hosts[it].dc)).len() as u32;
+            self.warm = dcs.max(distant.any(|it| self.may_start_on(hosts, it)).into());
+        }
+        let is_moving = self.zones.values().any(|zone| *zone == Zone::Destination);
+        self.want += self.warm + if is_moving { self.want } else { 0 };
+    }
+
+    /// Whether its processes start at the app's next home before that takes over.
+    pub fn starts_ahead(&self) -> bool {
+        self.process.is_none() && !self.is_exclusive && self.app.web_home().is_some()
+    }
+
+    /// Whether the region of `dc` accepts its processes, or already has all of them.
+    pub(super) fn can_run_in(&self, dc: &str, hosts: &[Host], state: &State) -> bool {
+        let near = || (0..hosts.len()).filter(|it| !state.is_away(hosts[*it].node.id, Some(dc)));
+        let kept = |host: usize| {
+            let here = self.present.get(&host).filter(|_| hosts[host].tiers[self.tier].may_keep);
+            here.map_or(0, |it| it.current)
+        };
+        near().any(|it| self.may_start_on(hosts, it) || kept(it) > 0 && self.can_run_on(&hosts[it]))
+            || near().map(kept).sum::<u32>() >= self.app.want(self.process)
+    }
+
+    pub(super) fn zone(&self, dc: usize) -> Zone {
+        self.zones.get(&dc).copied().unwrap_or(Zone::Home)
+    }
+
+    /// How many more processes a data center may get.
+    pub(super) fn vacancies(&self, hosts: &[Host], dc: usize) -> u32 {
+        let zone = self.zone(dc);
+        let in_zone = self.on.iter().filter(|(host, _)| self.zone(hosts[**host].dc) == zone);
+        let left = |wanted: u32| wanted.saturating_sub(in_zone.map(|(_, count)| count).sum());
+        match zone {
+            _ if self.zones.is_empty() => u32::MAX,
+            Zone::Distant if self.on.keys().any(|host| hosts[*host].dc == dc) => 0,
+            Zone::Distant => left(self.warm).min(1),
+            Zone::Home | Zone::Destination => left(self.app.want(self.process)),
+        }
+    }
+
+    /// Whether the group, or one of its zones, has too few processes.
+    pub(super) fn is_short(&self, hosts: &[Host]) -> bool {
+        self.on.values().sum::<u32>() < self.want
+            || self.zones.keys().any(|dc| self.vacancies(hosts, *dc) > 0)
     }
 
     /// Whether no instance needs to be started, stopped or removed.

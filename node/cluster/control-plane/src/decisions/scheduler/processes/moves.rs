@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use rung_api::StepState;
 use rung_proto::{InstanceId, Role};
 
+use super::group::Zone;
 use super::host::FULL;
 use super::{Group, Host, Layout};
 use crate::decisions::instances;
@@ -261,12 +262,12 @@ impl<'l, 'a> Search<'l, 'a> {
         group.on.iter().for_each(|(host, count)| in_dc[hosts[*host].dc] += count);
         let dcs = in_dc.iter().filter(|count| **count > 0).count();
         let sources = group.on.iter().filter(|(it, _)| hosts[**it].tiers[group.tier].accepts);
-        let sources = sources.filter(|(it, _)| !group.away.contains(&hosts[**it].dc));
+        let sources = sources.filter(|(it, _)| group.zone(hosts[**it].dc) == Zone::Home);
         let sources: Vec<_> =
             sources.map(|(it, count)| (*it, *count, pressure(&hosts[*it], group))).collect();
         let mut options = Vec::new();
-        let vacant = (0..in_dc.len()).filter(|dc| group.vacancies(hosts, *dc) > 0);
-        for (to, fits) in vacant.filter_map(|dc| self.target(group, dc)) {
+        let at_home = (0..in_dc.len()).filter(|dc| group.zone(*dc) == Zone::Home);
+        for (to, fits) in at_home.filter_map(|dc| self.target(group, dc)) {
             let (target, there) = (&hosts[to], group.count(to));
             let after = target.share_of(target.load.plus(group.demand, 1));
             for &(from, here, (before, is_overcommitted)) in &sources {
