@@ -32,6 +32,7 @@ mod losses;
 mod name_servers;
 mod nodes;
 mod operations;
+mod pairs;
 mod regions;
 mod retiring;
 mod scheduling;

@@ -193,7 +193,7 @@ impl Arguments<'_> {
         all.rfind(|id| self.state.is_running(*id)).unwrap_or(OperationId(0))
     }
 
-    fn upgrade(&mut self) -> UpgradeRequest {
+    pub fn upgrade(&mut self) -> UpgradeRequest {
         let binary = Binary {
             layer: self.bundle(),
             sha256: "0".repeat(64),

@@ -27,7 +27,7 @@ pub struct History {
     pub checker: Checker,
     backups: BTreeMap<&'static str, Backup>,
     wiped: BTreeSet<NodeId>,
-    log: Vec<String>,
+    pub log: Vec<String>,
     /// The kinds of changes that were accepted.
     accepted: BTreeSet<&'static str>,
 }
@@ -68,13 +68,14 @@ impl History {
         self.settle();
         self.repair();
         self.checker.check_rest(&self.world);
+        self.world.check_locality();
     }
 
-    fn note(&mut self, event: impl std::fmt::Display) {
+    pub fn note(&mut self, event: impl std::fmt::Display) {
         self.log.push(format!("{:>6} s  {event}", self.world.now / 1000));
     }
 
-    fn join(&mut self, dc: &str) {
+    pub fn join(&mut self, dc: &str) {
         let state = self.world.state();
         let number = (state.nodes.len() + state.removed.len()) as u64 + 1;
         self.note(format!("n{number} joins {dc}"));
@@ -91,7 +92,7 @@ impl History {
         *idle_ticks = if self.world.changed_ms > before { 0 } else { *idle_ticks + 1 };
     }
 
-    fn wait(&mut self, seconds: u64) {
+    pub fn wait(&mut self, seconds: u64) {
         let (until, mut idle_ticks) = (self.world.now + seconds * 1000, 0);
         while self.world.now < until {
             self.tick(&mut idle_ticks);
@@ -100,7 +101,7 @@ impl History {
     }
 
     /// Invariants 4 and 5: every operation ends, and then the leader proposes nothing.
-    fn settle(&mut self) {
+    pub fn settle(&mut self) {
         let (until, mut idle_ticks) = (self.world.now + MAX_SETTLE_MS, 0);
         for _ in 0..3000 {
             self.tick(&mut idle_ticks);
@@ -187,7 +188,7 @@ impl History {
     }
 
     /// The control group must survive, because its recovery is not a change.
-    fn wipe(&mut self, node: NodeId) {
+    pub fn wipe(&mut self, node: NodeId) {
         let world = &mut self.world;
         let left = world.voters.iter().filter(|it| **it != node && !self.wiped.contains(it));
         if left.count() * 2 > world.voters.len() {
@@ -200,7 +201,7 @@ impl History {
         }
     }
 
-    fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.note("all faults end");
         self.checker.disturbed_ms = self.world.now;
         for id in &BTreeSet::from_iter(self.world.nodes.keys().copied()) - &self.wiped {
@@ -224,7 +225,11 @@ impl History {
         }
     }
 
-    fn start(&mut self, new: NewOperation, may_lose_data: bool) -> Result<OperationId, Failure> {
+    pub fn start(
+        &mut self,
+        new: NewOperation,
+        may_lose_data: bool,
+    ) -> Result<OperationId, Failure> {
         self.note(&new.summary);
         let answer = self.world.commit(Command::StartOperation(Box::new(new)), None)?;
         let Answer::Operation(id) = answer else { panic!("{answer:?}") };
@@ -232,7 +237,7 @@ impl History {
         Ok(id)
     }
 
-    fn back_up(&mut self) {
+    pub fn back_up(&mut self) {
         let state = Rc::clone(&self.world.shadow);
         for name in APPS {
             let is_settled =
@@ -259,7 +264,7 @@ impl History {
         self.note("a backup is taken");
     }
 
-    fn restore(
+    pub fn restore(
         &mut self,
         name: &str,
         only_lost: bool,
@@ -316,6 +321,13 @@ thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
 
 /// Returns the history as far as it ran, and the invariant that it violated.
 fn attempt(seed: u64, events: &[u64]) -> (History, Option<String>) {
+    let mut history = History::new(seed);
+    let violation = violation(|| history.run(seed, events));
+    (history, violation)
+}
+
+/// The message with which `run` panics, if it does.
+pub fn violation(run: impl FnOnce()) -> Option<String> {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
         let print = panic::take_hook();
@@ -325,15 +337,13 @@ fn attempt(seed: u64, events: &[u64]) -> (History, Option<String>) {
             }
         }));
     });
-    let mut history = History::new(seed);
     IS_QUIET.set(true);
-    let panic = panic::catch_unwind(AssertUnwindSafe(|| history.run(seed, events))).err();
+    let panic = panic::catch_unwind(AssertUnwindSafe(run)).err();
     IS_QUIET.set(false);
-    let message = panic.map(|it| match it.downcast::<String>() {
+    panic.map(|it| match it.downcast::<String>() {
         Ok(message) => *message,
         Err(other) => other.downcast_ref::<&str>().unwrap_or(&"").to_string(),
-    });
-    (history, message)
+    })
 }
 
 fn events(seed: u64) -> Vec<u64> {

@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use rung_api::{Change, OperationState};
 use rung_bundle::{CacheScope, Consistency};
-use rung_proto::{Digest, NodeId};
+use rung_proto::run::Usage;
+use rung_proto::{Digest, NodeId, Role};
 
-use super::changes::verifiers;
+use super::changes::{Arguments, verifiers};
 use super::{World, seeds};
 use crate::plans::Prepared;
+use crate::queries::capacity;
+use crate::queries::growth::Growth;
 use crate::queries::regions::{findings, shards_of};
-use crate::samples::Applies;
+use crate::samples::{Applies, Random};
 use crate::state::ReleaseRecord;
 use crate::state::command::Command;
 
@@ -38,7 +41,11 @@ impl World {
     }
 
     fn pass_minutes(&mut self, minutes: u64) {
-        let until = self.now + minutes * 60_000;
+        self.pass_seconds(minutes * 60);
+    }
+
+    fn pass_seconds(&mut self, seconds: u64) {
+        let until = self.now + seconds * 1000;
         while self.now < until {
             self.tick();
         }
@@ -46,7 +53,7 @@ impl World {
 
     fn complete(&mut self, change: &Change, release: Option<ReleaseRecord>) {
         let mut verifiers = verifiers();
-        verifiers.insert(rung_proto::Role::Cache, "v".to_owned());
+        verifiers.insert(Role::Cache, "v".to_owned());
         let id =
             self.begin(change, Prepared { release, verifiers, ..Prepared::default() }).unwrap();
         self.pass_minutes(3);
@@ -61,6 +68,29 @@ impl World {
         world
     }
 
+    /// A distant cluster whose app prefers east.
+    fn at_home_in_east(dcs: &[&str]) -> Self {
+        let mut world = World::with_shop(0, dcs, STORES);
+        world.set_round_trips(80_000);
+        world.pass_seconds(20);
+        world.complete(&Change::MoveHome { app: APP.into(), dc: "east".into() }, None);
+        world
+    }
+
+    fn database_primary(&self) -> NodeId {
+        self.groups[&self.state().databases[APP].shards[&0].group].primary.unwrap()
+    }
+
+    #[track_caller]
+    fn seconds_until_the_home_moves(&mut self) -> u64 {
+        let (before, start) = (self.state().apps[APP].home.clone(), self.now);
+        while self.state().apps[APP].home == before {
+            assert!(self.now < start + 300_000, "{}", self.describe());
+            self.tick();
+        }
+        (self.now - start) / 1000
+    }
+
     /// Checks that the app is at its home, but for one warm instance in `warm` other data centers.
     #[track_caller]
     fn gathered_home(&self, warm: usize) -> String {
@@ -72,7 +102,7 @@ impl World {
         let away = Vec::from_iter(state.instances_of(APP).filter(|it| dc(it.node) != home));
         let dcs = BTreeSet::from_iter(away.iter().map(|it| dc(it.node)));
         assert!(away.iter().all(|it| it.process.is_none()), "{away:?}");
-        assert_eq!((away.len(), dcs.len(), self.serving(APP)), (warm, warm, 6));
+        assert_eq!((away.len(), dcs.len(), self.serving(APP)), (warm, warm, 6 + warm));
         assert_eq!(findings(state, &view), []);
         home.to_owned()
     }
@@ -108,7 +138,7 @@ fn the_first_home_does_not_follow_an_election() {
 }
 
 #[test]
-fn a_lost_or_drained_home_is_replaced_and_does_not_return() {
+fn a_lost_or_drained_home_is_replaced_and_does_not_return_without_a_preference() {
     for seed in 0..seeds(4) {
         let mut world = World::with_shop(seed, &THREE, STORES);
         world.set_round_trips(80_000);
@@ -184,4 +214,89 @@ fn an_upgraded_app_keeps_its_defaults_until_its_manifest_chooses() {
         let chosen = deploy(&mut machine, 3, "serve = 'home'\n[db]\n[cache]\nscope = 'cluster'");
         assert_eq!(chosen, (Consistency::PreferCurrent, CacheScope::Cluster));
     }
+}
+
+#[test]
+fn the_home_follows_a_primary_while_its_replica_is_rebuilt() {
+    let mut world = World::at_home_in_east(&THREE[..4]);
+    world.groups.values_mut().for_each(|group| group.is_slow = true);
+    world.die(world.database_primary());
+    let seconds = world.seconds_until_the_home_moves();
+    assert!((5..12).contains(&seconds), "{seconds} s");
+    world.pass_minutes(2);
+    world.check_locality();
+    world.groups.values_mut().for_each(|group| group.is_slow = false);
+    world.pass_minutes(1);
+    assert_eq!(world.gathered_home(2), "east");
+}
+
+#[test]
+fn returns_start_the_instances_first_and_back_off_while_a_node_or_link_flaps() {
+    let (start, home) = (World::at_home_in_east(&THREE[..3]), NodeId(1));
+    for is_link in [false, true] {
+        let mut world = start.clone();
+        for (calm_minutes, delay) in [(0, 20), (0, 40), (0, 80), (10, 20)] {
+            world.now += calm_minutes * 60_000;
+            match is_link {
+                true => world.node(home).report.unreachable = vec![NodeId(2)],
+                false => world.die(home),
+            }
+            world.seconds_until_the_home_moves();
+            world.pass_seconds(30);
+            world.check_locality();
+            world.return_to_life(home);
+            world.node(home).report.unreachable.clear();
+            let seconds = world.seconds_until_the_home_moves();
+            assert!((delay..delay + 18).contains(&seconds), "{seconds} s instead of {delay} s");
+            let web = world.state().processes_of(APP, None);
+            assert_eq!(web.filter(|it| it.node == home && world.is_serving(it.id)).count(), 6);
+            assert_ne!(world.database_primary(), home);
+            world.pass_seconds(25);
+            assert_eq!(world.gathered_home(2), "east");
+        }
+    }
+}
+
+#[test]
+fn neither_an_election_nor_an_upgrade_moves_the_home() {
+    for dcs in [&THREE[..3], &THREE[..4]] {
+        let mut world = World::at_home_in_east(dcs);
+        let start = world.now;
+        world.groups.values_mut().for_each(|group| group.force_election(NodeId(2)));
+        world.pass_seconds(30);
+        let upgrade = Arguments { random: &mut Random(0), state: world.state() }.upgrade();
+        world.complete(&Change::Upgrade { upgrade }, None);
+        assert_eq!(world.gathered_home(2), "east");
+        assert!(!world.state().events.iter().any(|it| it.kind == "home" && it.at_ms > start));
+    }
+}
+
+#[test]
+fn an_app_stays_with_a_pinned_primary_and_keeps_its_preference() {
+    let mut world = World::at_home_in_east(&THREE[..3]);
+    let (node, database) = ("n2".to_owned(), Some(APP.to_owned()));
+    world
+        .complete(&Change::Promote { node, database, shard: 0, consent: Default::default() }, None);
+    world.complete(&Change::MoveHome { app: APP.into(), dc: "north".into() }, None);
+    assert_eq!(world.gathered_home(2), "west");
+    world.complete(&Change::Rebalance { action: rung_api::Rebalance::Unpin }, None);
+    assert_eq!(world.gathered_home(2), "north");
+}
+
+#[test]
+fn counts_and_capacity_refer_to_the_home() {
+    let mut world = World::at_home_in_east(&["east", "east", "east", "west", "north"]);
+    for (count, serving) in [(1, 1), (2, 4)] {
+        world.complete(&Change::ScaleWeb { app: Some(APP.into()), count }, None);
+        assert_eq!(world.serving(APP), serving);
+    }
+    let usage = Some(Usage { millicpus: 300, ..Usage::default() });
+    for process in world.nodes.values_mut().flat_map(|node| node.processes.values_mut()) {
+        (process.status.usage, process.status.average_usage) = (usage, usage);
+    }
+    world.hear(100);
+    let (state, view) = (world.state(), world.view());
+    assert_eq!(Growth::of(Role::Web, state, &view).targets[0].count, 3);
+    let tiers = capacity::tiers(state, &view);
+    assert_eq!(tiers.iter().find(|it| it.tier == "web").unwrap().nodes, 2);
 }

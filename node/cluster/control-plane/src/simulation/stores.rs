@@ -114,6 +114,13 @@ impl Group {
         }
     }
 
+    /// Lets a voter win an election although the primary has not failed.
+    pub fn force_election(&mut self, winner: NodeId) {
+        if self.voters.contains(&winner) && self.is_current(&winner) {
+            (self.primary, self.epoch) = (Some(winner), self.epoch + 1);
+        }
+    }
+
     pub fn forget(&mut self, node: NodeId) {
         self.open.remove(&node);
         self.holders.remove(&node);
