@@ -394,7 +394,7 @@ fn only_an_optional_move_has_a_bandwidth_limit() {
             world.advance();
         }
         let rates = stores::shards(world.state())
-            .map(|(_, it)| crate::lifecycle::copy_rate(it, world.state(), &world.view()));
+            .map(|(_, it)| crate::queries::lifecycle::copy_rate(it, world.state(), &world.view()));
         BTreeSet::from_iter(rates.flatten())
     };
     assert_eq!(rates(&mut world), [64 << 20].into());
