@@ -22,8 +22,7 @@ use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
 use rung_host::data_dir::DataDir;
 use rung_host::role_log::{self, LogTargets, RoleLog};
-use rung_host::traces;
-use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, open_files};
+use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, Subsystem, open_files, traces};
 use rung_launcher::{BuildInfo, PROBE_ARGUMENT, Process};
 use rung_lb_role::LbRole;
 use rung_proto::{Code, Failure};
@@ -55,11 +54,11 @@ async fn roles(
     host: &Arc<Host>,
     storage: &Storage,
     backups: &Backups,
+    telemetry: &telemetry::Telemetry,
 ) -> Result<Vec<Arc<dyn NodeRole>>, Failure> {
     let cache = rung_cdn_role::cache();
     let files = Files::new(host);
     let edge = edge::edge(&cache, &files);
-    let telemetry = telemetry::Telemetry::new(host);
     let lb = LbRole::new(host, &edge, telemetry.tracer());
     let port = lb.edge();
     Ok(vec![
@@ -73,8 +72,6 @@ async fn roles(
         rung_files_role::FilesRole::new(host, storage)?,
         rung_web_role::WebRole::start(host, backups).await?,
         rung_web_role::WorkerRole::new(host),
-        Arc::new(backups.clone()),
-        telemetry,
     ])
 }
 
@@ -296,11 +293,13 @@ async fn start(
     let backups = Backups::new(&host)?;
     let storage = Storage::start(&host, &backups)?;
     let history = rung_history::Recorder::new(&host)?;
-    let mut roles = roles(&host, &storage, &backups).await?;
-    roles.push(Arc::new(history.clone()));
-    roles.push(rung_alerts_adapter::Alerting::new(&host, &history));
+    let telemetry = telemetry::Telemetry::new(&host);
+    let roles = roles(&host, &storage, &backups, &telemetry).await?;
+    let alerting = rung_alerts_adapter::Alerting::new(&host, &history);
     let restore = recovery.map(|recovery| recovery.spec(&backups));
-    let node = Node::open(host, opening, roles).await?;
+    let subsystems: Vec<Arc<dyn Subsystem>> =
+        vec![Arc::new(backups), telemetry, Arc::new(history.clone()), alerting];
+    let node = Node::open(host, opening, roles, subsystems).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
     let actors = restore.into_iter().chain([budget, heap, history, upgrades.spec()]).collect();
     Ok((node, storage, upgrades, actors))

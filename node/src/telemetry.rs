@@ -10,10 +10,9 @@ use rung_api::{Finding, Operation, OperationState, Severity};
 use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_host::tasks::endless;
-use rung_host::{Host, Node, NodeBackend, NodeRole};
+use rung_host::{Host, Node, NodeBackend, Subsystem};
 use rung_lb::{RequestSpan, Tracer};
 use rung_otlp::{Config, Exporter, Sampler, Span, SpanKind, SpanName, Value};
-use rung_proto::Role;
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 use tokio::time::{MissedTickBehavior, timeout};
 use tracing::Subscriber;
@@ -42,7 +41,7 @@ pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     rung_otlp::layer(SPANS, &EXPORTER)
 }
 
-/// The OTLP export of a node. As a part of `control`, it adds metrics and findings.
+/// The OTLP export of a node.
 pub enum Telemetry {
     Off,
     /// The variables may be meant for other programs, so the node runs without the export.
@@ -87,11 +86,7 @@ impl Telemetry {
     }
 }
 
-impl NodeRole for Telemetry {
-    fn role(&self) -> Role {
-        Role::Control
-    }
-
+impl Subsystem for Telemetry {
     fn findings(&self, _state: &State, _view: &View) -> Vec<Finding> {
         let warning = |message, next| finding(Severity::Warning, "otlp", message, next);
         match self {

@@ -1,5 +1,6 @@
 //! The cluster as this node's admin API serves it.
 
+use std::future::ready;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,11 +8,10 @@ use bytes::Bytes;
 use rung_admin::{Answer, Backend, ChangeOutcome, Duplex, LogQuery, RoleRequest};
 use rung_api::{
     AuditEntry, BundleStored, CanLose, Change, ChangeAnswer, ChangeRequest, ChaosDone,
-    ClusterRecovered, EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch,
-    NodeTop, Operation, Operators, RecoverRequest, RouteOrder, Status, Token, TokenCreated,
-    TokenRequest, Top, TraceStep, TrafficTop,
+    ClusterRecovered, EnvName, Event, FaultRequest, Finding, History, HistoryQuery, LogLine,
+    LogRecord, LogSearch, NodeTop, Operation, Operators, RecoverRequest, RouteOrder, Status,
+    TierCapacity, Token, TokenCreated, TokenRequest, Top, TraceStep, TrafficTop,
 };
-use rung_api::{History, HistoryQuery, TierCapacity};
 use rung_control_plane::decisions::formats;
 use rung_control_plane::queries::losses::{Loss, costs, think_through};
 use rung_control_plane::state::idempotency::IdempotencyKey;
@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::node::Node;
 use crate::protocol::{LeaderAnswer, LeaderRequest};
+use crate::role::unknown_request;
 use crate::{chaos, control_recovery, doctor, logs, metrics, top, traces};
 
 /// `ctl capacity` averages the CPU use over this time.
@@ -228,7 +229,7 @@ impl Backend for NodeBackend {
     }
 
     fn history(&self, query: HistoryQuery) -> Answer<'_, History> {
-        let result = self.node.roles.iter().find_map(|role| role.history(&query));
+        let result = self.node.subsystems.iter().find_map(|it| it.history(&query));
         result.unwrap_or_else(|| {
             Box::pin(async { Err(Failure::new(Code::NotFound, "this node records no history")) })
         })
@@ -285,8 +286,12 @@ impl Backend for NodeBackend {
     }
 
     fn ask_role(&self, role: Role, request: RoleRequest) -> Answer<'_, Bytes> {
-        let part = self.node.roles.iter().find(|it| it.role() == role && it.handles(&request));
-        match part.or_else(|| self.node.role(role)) {
+        if role == Role::Control {
+            let response = self.node.subsystems.iter().find_map(|it| it.request(&request));
+            return response
+                .unwrap_or_else(|| Box::pin(ready(Err(unknown_request(role, &request)))));
+        }
+        match self.node.roles.iter().find(|it| it.role() == role) {
             Some(role) => role.request(request),
             None => Box::pin(async move {
                 Err(Failure::new(
@@ -368,5 +373,6 @@ impl Backend for NodeBackend {
         for role in self.node.roles.iter() {
             role.metrics(out);
         }
+        self.node.subsystems.iter().for_each(|it| it.metrics(out));
     }
 }

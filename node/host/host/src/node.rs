@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use rung_api::Status;
 use rung_control_plane::View;
-use rung_proto::{Failure, Role};
+use rung_proto::Failure;
 use rung_runtime::{Child, ChildSpec};
 
 use crate::host::{Host, Opening};
 use crate::role::{AppLog, NodeRole};
+use crate::subsystem::Subsystem;
 use crate::{bootstrap, limits, opening, role_actor, services, soft_state, status, tasks};
 
 const ROLE_STOP_TIMEOUT: Duration = Duration::from_secs(6);
@@ -27,6 +28,7 @@ pub struct Node {
     pub host: Arc<Host>,
     /// Each role once, in the order in which they are shown.
     pub roles: Arc<[Arc<dyn NodeRole>]>,
+    pub subsystems: Arc<[Arc<dyn Subsystem>]>,
 }
 
 impl Node {
@@ -38,10 +40,11 @@ impl Node {
         host: Arc<Host>,
         opening: Opening,
         roles: Vec<Arc<dyn NodeRole>>,
+        subsystems: Vec<Arc<dyn Subsystem>>,
     ) -> BoxFuture<'static, Result<Self, Failure>> {
         // Boxed, so that the caller's crate does not compile the control state's decoders.
         Box::pin(async move {
-            let node = Self { host, roles: roles.into() };
+            let node = Self { host, roles: roles.into(), subsystems: subsystems.into() };
             node.host.supervise(soft_state::actor::spec(&node.host)).keep();
             services::register(&node)?;
             crate::storage_health::start(&node.host, opening.has_peer).await?;
@@ -60,21 +63,12 @@ impl Node {
         specs.extend(others);
         specs.push(limits::report::spec(self));
         specs.push(crate::rollouts::spec(self));
+        specs.extend(self.subsystems.iter().cloned().flat_map(Subsystem::actors));
         for spec in specs {
             self.host.supervise(spec).keep();
         }
-        // The host has its own actor for `control`, so an addition to that role runs beside it.
-        for role in self.roles.iter().filter(|role| role.role() == Role::Control).cloned() {
-            role.everywhere().into_iter().for_each(|spec| self.host.supervise(spec).keep());
-        }
-        let roles = self.roles.iter().filter(|role| role.role() != Role::Control);
-        let roles = roles.map(|role| role_actor::spec(&self.host, role));
+        let roles = self.roles.iter().map(|role| role_actor::spec(&self.host, role));
         RoleActors(roles.map(|spec| self.host.supervise(spec)).collect())
-    }
-
-    /// The role of that name, if this program knows it.
-    pub fn role(&self, role: Role) -> Option<&Arc<dyn NodeRole>> {
-        self.roles.iter().find(|known| known.role() == role)
     }
 
     /// The log of an app's processes here; nothing where none ever ran.
@@ -97,6 +91,7 @@ impl Node {
         for role in self.roles.iter() {
             role.status(&state, view, &mut status);
         }
+        self.subsystems.iter().for_each(|it| it.status(&mut status));
         status
     }
 

@@ -8,13 +8,14 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use rung_admin::{Answer, Duplex, RoleRequest};
-use rung_api::{Finding, History, HistoryQuery, LogSearch, Status};
+use rung_api::{Finding, LogSearch, Status};
 use rung_budget::Usage;
 use rung_control_plane::{State, View};
-pub use rung_logs::{Format as LogFormat, LogFiles, OutputLine};
 use rung_proto::{Code, Failure, Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::ChildSpec;
 use serde::Serialize;
+
+pub use rung_logs::{Format as LogFormat, LogFiles, OutputLine};
 
 /// A role that this program knows. There is one of each on every node, whether or not the
 /// node owns the role.
@@ -53,12 +54,6 @@ pub trait NodeRole: Send + Sync + 'static {
         std::future::ready(true).boxed()
     }
 
-    /// Whether a request is for this part of a role that has several, as `control` does. The
-    /// first part receives the requests that none claims.
-    fn handles(&self, _request: &RoleRequest) -> bool {
-        false
-    }
-
     /// What `ctl` asks of the role; see [`RoleRequest`]. The answer is JSON, see [`json`].
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         let failure = unknown_request(self.role(), &request);
@@ -78,11 +73,6 @@ pub trait NodeRole: Send + Sync + 'static {
 
     /// Connects to a run on any node, if this is the role that executes runs.
     fn attach(&self, _run: InstanceId) -> Option<Answer<'_, Box<dyn Duplex>>> {
-        None
-    }
-
-    /// Queries the history of metrics, if this is the part of the node that records it.
-    fn history(&self, _query: &HistoryQuery) -> Option<Answer<'_, History>> {
         None
     }
 

@@ -31,8 +31,8 @@ use rung_api::Finding;
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
-use rung_host::{Host, NodeRole};
-use rung_proto::{Code, Failure, Role};
+use rung_host::{Host, Subsystem};
+use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::ChildSpec;
 use tokio::sync::watch;
@@ -155,17 +155,14 @@ impl Backups {
     }
 }
 
-impl NodeRole for Backups {
-    fn role(&self) -> Role {
-        Role::Control
-    }
-
-    fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
+impl Subsystem for Backups {
+    fn actors(self: Arc<Self>) -> Vec<ChildSpec> {
         std::iter::once(connection::spec(&self)).chain(restore::specs(&self)).collect()
     }
 
-    fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
-        Box::pin(requests::answer(self, request))
+    fn request(&self, request: &RoleRequest) -> Option<Answer<'_, Bytes>> {
+        request.path.first().filter(|first| *first == "backup")?;
+        Some(Box::pin(requests::answer(self, request.clone())))
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {

@@ -23,8 +23,8 @@ use rung_api::{Finding, History, HistoryQuery, Status};
 use rung_control_plane::{State, View};
 use rung_host::clock::now_ms;
 use rung_host::protocol::service;
-use rung_host::{Host, NodeRole};
-use rung_proto::{Code, Failure, Role};
+use rung_host::{Host, Subsystem};
+use rung_proto::{Code, Failure};
 use rung_runtime::{ChildSpec, Inbox, Reply};
 use rung_series::Store;
 use tokio::sync::watch;
@@ -131,16 +131,12 @@ impl Recorder {
     }
 }
 
-impl NodeRole for Recorder {
-    fn role(&self) -> Role {
-        Role::Control
-    }
-
+impl Subsystem for Recorder {
     fn history(&self, query: &HistoryQuery) -> Option<Answer<'_, History>> {
         Some(Box::pin(self.query(query.clone())))
     }
 
-    fn status(&self, _state: &State, _view: &View, status: &mut Status) {
+    fn status(&self, status: &mut Status) {
         let report = self.current_report();
         for app in &mut status.apps {
             app.traffic = report.traffic.get(&app.name).cloned();

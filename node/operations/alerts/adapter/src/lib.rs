@@ -19,14 +19,14 @@ use rung_control_plane::state::command::AlertCommand;
 use rung_control_plane::{State, View};
 use rung_history::Recorder;
 use rung_host::protocol::LeaderRequest;
-use rung_host::{Host, NodeRole};
+use rung_host::{Host, Subsystem};
 use rung_outbound::Environment;
-use rung_proto::{Failure, Role};
+use rung_proto::Failure;
 use rung_runtime::ChildSpec;
 
 use crate::endpoints::Endpoints;
 
-/// The alerts of a node, as an addition to the role `control`.
+/// The alerts of a node.
 pub struct Alerting {
     host: Arc<Host>,
     history: Recorder,
@@ -50,22 +50,15 @@ impl Alerting {
     }
 }
 
-impl NodeRole for Alerting {
-    fn role(&self) -> Role {
-        Role::Control
-    }
-
-    fn everywhere(self: Arc<Self>) -> Vec<ChildSpec> {
+impl Subsystem for Alerting {
+    fn actors(self: Arc<Self>) -> Vec<ChildSpec> {
         let specs = [evaluation::spec(&self), delivery::spec(&self), quorum::spec(&self)];
         specs.into_iter().map(ChildSpec::never_give_up).collect()
     }
 
-    fn handles(&self, request: &RoleRequest) -> bool {
-        request.path.first().is_some_and(|first| first == "alerts")
-    }
-
-    fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
-        Box::pin(requests::answer(self, request))
+    fn request(&self, request: &RoleRequest) -> Option<Answer<'_, Bytes>> {
+        request.path.first().filter(|first| *first == "alerts")?;
+        Some(Box::pin(requests::answer(self, request.clone())))
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
