@@ -4,6 +4,7 @@ mod addresses;
 mod budget;
 mod edge;
 mod heap;
+mod log_targets;
 mod log_writer;
 mod options;
 mod reserve;
@@ -21,7 +22,7 @@ use rung_admin::{AdminConfig, AdminServer, StartError};
 use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
 use rung_host::data_dir::DataDir;
-use rung_host::role_log::{self, LogTargets, RoleLog};
+use rung_host::role_log::{self, RoleLog};
 use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, Subsystem, open_files, traces};
 use rung_launcher::{BuildInfo, PROBE_ARGUMENT, Process};
 use rung_lb_role::LbRole;
@@ -35,19 +36,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::options::Options;
-
-/// Whose log lines are whose, for `ctl logs ROLE`.
-const LOGS: [LogTargets; 9] = [
-    rung_lb_role::LOGS,
-    rung_cdn_role::LOGS,
-    rung_dns_role::LOGS,
-    rung_db_role::LOGS,
-    rung_queue_role::LOGS,
-    rung_cache_role::LOGS,
-    rung_redis_role::LOGS,
-    rung_files_role::LOGS,
-    rung_web_role::LOGS,
-];
 
 /// The roles that this program knows, in the order in which `ctl status` speaks of them.
 async fn roles(
@@ -94,7 +82,7 @@ fn main() -> ExitCode {
         println!("{}", BuildInfo::own_json());
         return ExitCode::SUCCESS;
     }
-    let role_log = RoleLog::new(&LOGS);
+    let role_log = RoleLog::new(log_targets::ROLES);
     start_logging(&role_log);
     let process = Process::enter();
     let options = Options::parse();

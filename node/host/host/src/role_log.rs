@@ -40,7 +40,7 @@ pub struct RoleLog {
 }
 
 impl RoleLog {
-    /// An empty log. `targets` says whose lines are whose, but for the role control.
+    /// An empty log. `targets` says whose lines are whose.
     pub fn new(targets: &[LogTargets]) -> Arc<Self> {
         let (targets, new) = (targets.to_vec(), broadcast::Sender::new(FOLLOWED));
         let started_ms = now_ms();
@@ -80,26 +80,16 @@ impl RoleLog {
     }
 }
 
-/// Crates whose events are about a role, which its adapter names.
+/// The crates and modules of a role. Each includes its submodules, and its adapter `NAME_role`.
 pub type LogTargets = (Role, &'static [&'static str]);
 
-/// What speaks of the control group.
-const CONTROL: [&str; 2] = ["rung_consensus", "rung_control_plane"];
-const CONTROL_MODULES: [&str; 5] = [
-    "rung_host::leader",
-    "rung_host::control",
-    "rung_host::follow",
-    "rung_host::leader_requests",
-    "rung_host::control_machine",
-];
-
 /// The role that a module's events are about.
-fn role_of(target: &str, roles: &[LogTargets]) -> Option<Role> {
-    let crate_name = target.split("::").next().unwrap_or_default();
-    if CONTROL.contains(&crate_name) || CONTROL_MODULES.contains(&target) {
-        return Some(Role::Control);
-    }
-    roles.iter().find(|(_, crates)| crates.contains(&crate_name)).map(|(role, _)| *role)
+pub fn role_of(target: &str, roles: &[LogTargets]) -> Option<Role> {
+    let is_within = |name: &&str| {
+        let rest = target.strip_prefix(*name).and_then(|rest| rest.split("::").next());
+        matches!(rest, Some("" | "_role"))
+    };
+    roles.iter().find(|(_, names)| names.iter().any(is_within)).map(|(role, _)| *role)
 }
 
 /// Copies the events of roles into a [`RoleLog`]. A layer without a filter switches on

@@ -24,14 +24,10 @@ use rung_host::MEMCACHED_PORT;
 use rung_host::doctor::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_CACHE, service};
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::{Failure, Role};
 use rung_resp::{CODE_REFUSED, Server};
 use rung_runtime::{ChildSpec, TaskSet};
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Cache, &["rung_cache", "rung_cache_role", "rung_resp"]);
 
 const REDIS_PORT: PortSpec = PortSpec::loopback(6379);
 /// For clients that expect Redis Cluster.

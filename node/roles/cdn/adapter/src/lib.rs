@@ -19,16 +19,12 @@ use rung_cdn::{Cache, CacheConfig};
 use rung_control_plane::{State, View};
 use rung_host::limits::Usage;
 use rung_host::role::{json, unknown_request};
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole};
 use rung_proto::{Failure, Incarnation, NodeId, Role};
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 
 use crate::disk::DiskTier;
 use crate::files::Files;
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Cdn, &["rung_cdn", "rung_cdn_role"]);
 
 /// The share of the machine's memory that responses may take, and its bounds.
 const SHARE: u64 = 16;

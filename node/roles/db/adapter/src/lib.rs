@@ -32,7 +32,6 @@ use rung_db::Server;
 use rung_host::doctor::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL, service};
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, open_files};
 use rung_postgres_replicas::Replicas;
 use rung_proto::{Failure, Role, encoding};
@@ -43,23 +42,6 @@ use rung_transport::IncomingCall;
 use tokio::sync::watch;
 
 use crate::certificate::Shown;
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (
-    Role::Db,
-    &[
-        "rung_db",
-        "rung_db_embedded",
-        "rung_db_role",
-        "rung_db_wire",
-        "rung_postgres",
-        "rung_postgres_proxy",
-        "rung_postgres_replicas",
-        "rung_storage",
-        "rung_shard",
-        "rung_pages",
-    ],
-);
 
 /// A peer that knows of no server here opened a stream for statements.
 const CODE_NOT_SERVED: u32 = 1;

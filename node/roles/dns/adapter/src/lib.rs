@@ -22,14 +22,10 @@ use rung_api::Finding;
 use rung_control_plane::{State, View};
 use rung_dns::{DnsConfig, DnsServer};
 use rung_host::role::json;
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::Role;
 use rung_runtime::ChildSpec;
 use tokio::sync::watch;
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Dns, &["rung_dns", "rung_dns_role", "rung_geo"]);
 
 const DNS_PORT: PortSpec = PortSpec::public(5300);
 

@@ -24,17 +24,12 @@ use rung_files::{Files, FilesConfig, Limits};
 use rung_host::limits::{Usage, store_usage};
 use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_FILES, service};
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::{Code, Failure, Role};
 use rung_runtime::ChildSpec;
 use rung_s3::Server;
 use rung_storage::Storage;
 use tokio::runtime::{Handle, Runtime};
-
-/// The log targets that `ctl logs files` shows.
-pub const LOGS: LogTargets =
-    (Role::Files, &["rung_files", "rung_files_role", "rung_s3", "rung_fuse"]);
 
 const S3_PORT: PortSpec = PortSpec::loopback(rung_bucket::PORT);
 const DIRECTORY: &str = "files";

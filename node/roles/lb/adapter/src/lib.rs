@@ -30,16 +30,12 @@ use rung_api::{Finding, LogSearch};
 use rung_budget::{Budget, Usage};
 use rung_control_plane::{State, View};
 use rung_host::role::LogFiles;
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, open_files};
 use rung_lb::{Balancer, Cache, LbConfig, LbMetrics, Limits, ResponseObserver, Tracer};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::ChildSpec;
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Lb, &["rung_lb", "rung_lb_role"]);
 
 /// Which version of each node's soft state the balancer routes by.
 type Routed = BTreeMap<NodeId, (Incarnation, u64)>;

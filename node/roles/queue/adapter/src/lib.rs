@@ -23,16 +23,12 @@ use rung_control_plane::{State, View};
 use rung_host::doctor::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::STREAM_QUEUE;
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::{Failure, Role};
 use rung_runtime::ChildSpec;
 use rung_storage::Storage;
 
 use crate::brokers::Brokers;
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Queue, &["rung_queue", "rung_queue_role", "rung_amqp"]);
 
 const AMQP_PORT: PortSpec = PortSpec::loopback(5672);
 

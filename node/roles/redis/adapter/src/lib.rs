@@ -17,15 +17,11 @@ use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::limits::Usage;
 use rung_host::protocol::STREAM_REDIS;
-use rung_host::role_log::LogTargets;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::{Failure, Role};
 use rung_redis::Server;
 use rung_runtime::ChildSpec;
 use rung_storage::Storage;
-
-/// The log targets of the role.
-pub const LOGS: LogTargets = (Role::Redis, &["rung_redis", "rung_redis_role"]);
 
 /// The cache has 6379 and 6380.
 const REDIS_PORT: PortSpec = PortSpec::loopback(6381);

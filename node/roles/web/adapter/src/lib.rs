@@ -34,7 +34,6 @@ use rung_host::clock::now_ms;
 use rung_host::offers::SharedDirectory;
 use rung_host::protocol::{STREAM_HTTP, STREAM_RUN};
 use rung_host::role::{AppLine, AppLog, LogFiles, LogFormat, OutputLine, json, unknown_request};
-use rung_host::role_log::LogTargets;
 use rung_host::tasks::endless;
 use rung_host::{Host, NodeRole};
 use rung_membership::MemberState;
@@ -45,9 +44,6 @@ use rung_web::{Followed, MountedDirectory, UserPolicy, WebConfig};
 pub use crate::projects::login;
 pub use crate::volumes::ranges as volume_ranges;
 pub use crate::worker::WorkerRole;
-
-/// Whose log lines are those of the role.
-pub const LOGS: LogTargets = (Role::Web, &["rung_web", "rung_web_role"]);
 
 /// How long a silent balancer is waited for before a drained instance ends.
 const SILENT_BALANCER: Duration = Duration::from_secs(10);
