@@ -269,7 +269,7 @@ async fn start(
         }
     }
     addresses::resolve(&mut start.settings, previous.as_ref()).await?;
-    let (host, opening) = Host::start(&start, data, role_log).await?;
+    let (host, opening) = rung_host::start_host(&start, data).await?;
     let budget = budget::start(&host);
     let heap = heap::spec(&host);
     let upgrades = Upgrades::open(&host, process.clone()).await;
@@ -287,7 +287,7 @@ async fn start(
     let restore = recovery.map(|recovery| recovery.spec(&backups));
     let subsystems: Vec<Arc<dyn Subsystem>> =
         vec![Arc::new(backups), telemetry, Arc::new(history.clone()), alerting];
-    let node = Node::open(host, opening, roles, subsystems).await?;
+    let node = Node::open(host, opening, roles, subsystems, role_log).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
     let actors = restore.into_iter().chain([budget, heap, history, upgrades.spec()]).collect();
     Ok((node, storage, upgrades, actors))

@@ -7,19 +7,13 @@ use rung_api::soft::NodeSoftState;
 use rung_api::soft::patch::{Patch, Receiver};
 use rung_api::{ChangeRequest, TokenRequest};
 use rung_control_plane::{Proposal, State};
-use rung_proto::{Failure, encoding, run};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
-// The node is a program, so its module is taken from its source.
-#[expect(dead_code, reason = "only the messages are read here")]
-#[path = "../../../node/host/host/src/protocol.rs"]
-mod protocol;
-
-use protocol::{
+use rung_host::protocol::{
     ControlGroupRequest, EnvRequest, FetchBundle, FollowFrame, JoinRequest, LeaderAnswer,
     LeaderReply, LeaderRequest, Welcome,
 };
+use rung_proto::{Failure, encoding, run};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 // The first byte chooses the type.
 fuzz_target!(|input: &[u8]| {

@@ -32,6 +32,13 @@ pub fn server_addresses(bind: IpAddr, public: IpAddr) -> BTreeSet<IpAddr> {
     [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), bind, public].into()
 }
 
+/// When a certificate is to be renewed, milliseconds since 1970.
+pub fn renewal_ms(signed: u64, not_after: u64, jitter: f64) -> u64 {
+    let lifetime = not_after.saturating_sub(signed);
+    let early = (lifetime as f64 / 10.0 * jitter) as u64;
+    (signed + lifetime / 3 * 2).saturating_sub(early)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -43,5 +50,12 @@ mod tests {
         assert_ne!(password(&key, "photos"), password(&key, "notes"));
         assert_ne!(password(&key, "photos"), password(&ClusterKey::from_bytes([2; 32]), "photos"));
         assert_eq!(password(&key, "photos").len(), 43);
+    }
+
+    #[test]
+    fn renewal_comes_before_two_thirds_and_after_half() {
+        assert_eq!(renewal_ms(0, 900, 0.0), 600);
+        assert_eq!(renewal_ms(0, 900, 1.0), 510);
+        assert_eq!(renewal_ms(1000, 1000, 0.5), 1000);
     }
 }

@@ -225,7 +225,8 @@ impl Backend for NodeBackend {
     }
 
     fn trace(&self, id: TraceId) -> Answer<'_, Vec<TraceStep>> {
-        Box::pin(async move { Ok(traces::everywhere(&self.node.host, id).await) })
+        let Node { host, role_log, .. } = &self.node;
+        Box::pin(async move { Ok(traces::everywhere(host, &role_log.traces, id).await) })
     }
 
     fn history(&self, query: HistoryQuery) -> Answer<'_, History> {
@@ -262,7 +263,7 @@ impl Backend for NodeBackend {
     }
 
     fn make_fault(&self, request: FaultRequest) -> Answer<'_, ChaosDone> {
-        Box::pin(async move { chaos::make(&self.node.host, &request).await })
+        Box::pin(async move { chaos::make(&self.node.host, &self.node.chaos, &request).await })
     }
 
     fn env(&self, app: String) -> Answer<'_, Vec<EnvName>> {

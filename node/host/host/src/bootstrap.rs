@@ -20,13 +20,13 @@ use tokio::time::{Instant, sleep};
 use crate::addresses::Addresses;
 use crate::clock::now_ms;
 use crate::data_dir::{DataDir, NodeFile, disk_failure};
-use crate::host::CONTACTS_FILE;
 use crate::leader_requests::hash;
-
 use crate::protocol::{Contact, JoinRequest, Joiner, Welcome};
 use crate::settings::{Settings, parse_pins};
 
 const IDENTITY_DIR: &str = "identity";
+/// Where the contacts of earlier starts are kept.
+pub(crate) const CONTACTS_FILE: &str = "control/contacts";
 /// How long a seed that does not answer is asked again.
 const JOIN_PATIENCE: Duration = Duration::from_secs(60);
 const JOIN_DEADLINE: Duration = Duration::from_secs(20);
@@ -373,4 +373,10 @@ pub async fn send(
         let failure = Failure::new(Code::Internal, "the seed's response cannot be decoded");
         (failure.because(error), false)
     })
+}
+
+/// Whom earlier starts knew; nobody when the file is not there or damaged.
+pub(crate) fn stored_contacts(data: &DataDir) -> Vec<Contact> {
+    let stored = std::fs::read(data.join(CONTACTS_FILE)).ok();
+    stored.and_then(|bytes| encoding::decode(&bytes).ok()).unwrap_or_default()
 }

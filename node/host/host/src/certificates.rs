@@ -11,9 +11,10 @@ use rung_runtime::TaskResult;
 use rung_transport::NodeIdentity;
 use tokio::time::sleep;
 
-use crate::bootstrap;
+use crate::access::renewal_ms;
+use crate::bootstrap::{self, stored_contacts};
 use crate::clock::now_ms;
-use crate::host::{Host, stored_contacts};
+use crate::host::Host;
 use crate::protocol::{JoinRequest, LeaderAnswer, LeaderRequest, Welcome};
 
 /// How soon a renewal that failed is tried again.
@@ -87,13 +88,6 @@ fn due_ms(identity: &NodeIdentity, jitter: f64) -> u64 {
     renewal_ms(identity.signed_ms(), identity.not_after_ms(), jitter)
 }
 
-/// When a certificate is to be renewed, milliseconds since 1970.
-pub fn renewal_ms(signed: u64, not_after: u64, jitter: f64) -> u64 {
-    let lifetime = not_after.saturating_sub(signed);
-    let early = (lifetime as f64 / 10.0 * jitter) as u64;
-    (signed + lifetime / 3 * 2).saturating_sub(early)
-}
-
 async fn renew(node: &Arc<Host>) -> Result<(), Failure> {
     let identity = node.identity();
     let keys = identity.key_pair().map_err(|error| internal(&error))?;
@@ -148,16 +142,4 @@ async fn renew_expired(
 
 fn internal(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Code::Internal, "the certificate cannot be renewed").because(error)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn renewal_comes_before_two_thirds_and_after_half() {
-        assert_eq!(renewal_ms(0, 900, 0.0), 600);
-        assert_eq!(renewal_ms(0, 900, 1.0), 510);
-        assert_eq!(renewal_ms(1000, 1000, 0.5), 1000);
-    }
 }

@@ -166,7 +166,11 @@ fn meant<'a>(fault: &Fault, state: &'a State) -> Result<Vec<&'a NodeRecord>, Fai
 ///
 /// # Errors
 /// When a node refuses, or none answers.
-pub async fn make(host: &Arc<Host>, request: &FaultRequest) -> Result<ChaosDone, Failure> {
+pub async fn make(
+    host: &Arc<Host>,
+    chaos: &Chaos,
+    request: &FaultRequest,
+) -> Result<ChaosDone, Failure> {
     let state = host.control.state();
     let nodes = meant(&request.fault, &state)?;
     let (mine, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|it| it.id == host.id);
@@ -181,7 +185,7 @@ pub async fn make(host: &Arc<Host>, request: &FaultRequest) -> Result<ChaosDone,
     }
     // Last, since this node may not be able to ask anybody afterwards.
     for node in mine {
-        host.chaos.apply(host, request)?;
+        chaos.apply(host, request)?;
         done.nodes.push(node.name.clone());
     }
     if done.nodes.is_empty() {

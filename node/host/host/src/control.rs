@@ -25,7 +25,6 @@ use crate::data_dir::DataDir;
 use crate::protocol::{
     ControlGroupRequest, LeaderAnswer, LeaderReply, LeaderRequest, Leadership, actor, service,
 };
-use crate::request_actors;
 
 mod contention;
 mod generation;
@@ -40,6 +39,8 @@ pub const PROPOSE: Duration = Duration::from_secs(10);
 pub const ASK: Duration = Duration::from_secs(12);
 /// How long to look for a leader before giving up.
 const FIND_LEADER: Duration = Duration::from_secs(8);
+/// Why a node does not vote whose program is older than the control log.
+pub const OUTDATED: &str = "the control log needs a newer version of Rung";
 const KEY_FILE: &str = "secrets/cluster.key";
 
 /// Clones are the same handle.
@@ -459,7 +460,7 @@ impl Control {
         let to = ActorAddress {
             node,
             incarnation: seen.max(recorded).unwrap_or_default(),
-            role: Some(request_actors::ROLE),
+            role: Some(actor::ROLE),
             name: name.to_owned(),
         };
         let (service, lane, retry) = (service::ACTORS, Lane::Calls, Retry::Never);

@@ -14,6 +14,7 @@ use rung_control_plane::{State, View};
 use rung_proto::Role;
 
 use crate::clock::now_ms;
+use crate::findings::finding;
 use crate::host::Host;
 use crate::listening::{self, Kernel};
 use crate::node::Node;
@@ -22,17 +23,12 @@ use crate::timing::Timing;
 const MEMORY_SHARE: f64 = 0.05;
 const CERTIFICATE_DAYS: u64 = 3;
 
-/// One line of the report: what was looked at, what is wrong, and what to do.
-pub fn finding(severity: Severity, check: &str, message: String, next: &str) -> Finding {
-    Finding { severity, check: check.to_owned(), message, next: next.to_owned() }
-}
-
 /// Every check, the worst first.
 pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let node = &running.host;
     let state = node.control.state();
     let live = join_all(running.roles.iter().map(|role| role.live_findings()));
-    let (mut findings, live) = join(clocks::findings(node, &state, view), live).await;
+    let (mut findings, live) = join(clocks::findings(&node.cluster(), &state, view), live).await;
     findings.extend(live.into_iter().flatten());
     let mut warnings = running.status_without_ports(view).warnings;
     for outage in CutLinks::of(view).outages(&state) {

@@ -5,44 +5,31 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rung_api::LogLine;
 use rung_proto::NodeId;
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
-use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
-use tokio::time::Instant;
-
-use crate::host::Host;
-use crate::logs::{LINES, Piece, remote, size};
-use crate::protocol::LogRequest;
 
 const KEEPERS: usize = 2;
 /// Text that is kept of one node, in bytes.
 const KEPT: usize = 1 << 20;
-/// How soon somebody is followed again whose stream has ended.
-const AGAIN: Duration = Duration::from_secs(2);
-/// For how long a stream may repeat what is known.
-const REPEATS: Duration = Duration::from_secs(5);
 
 /// See the [module](self).
 #[derive(Default)]
 pub struct KeptLogs(Mutex<BTreeMap<NodeId, Kept>>);
 
 #[derive(Default)]
-struct Kept {
+pub(crate) struct Kept {
     lines: VecDeque<LogLine>,
     bytes: usize,
 }
 
 impl KeptLogs {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Kept>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Kept>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, node: NodeId, line: LogLine) {
+    pub(crate) fn add(&self, node: NodeId, line: LogLine) {
         let mut all = self.lock();
         let kept = all.entry(node).or_default();
         kept.bytes += size(&line);
@@ -55,7 +42,7 @@ impl KeptLogs {
     }
 
     /// When the last line of a node was written, by its clock.
-    fn newest(&self, node: NodeId) -> u64 {
+    pub(crate) fn newest(&self, node: NodeId) -> u64 {
         let all = self.lock();
         let lines = all.get(&node).into_iter().flat_map(|kept| &kept.lines);
         lines.map(|line| line.at_ms).max().unwrap_or(0)
@@ -78,66 +65,9 @@ pub fn keepers(of: NodeId, alive: &BTreeSet<NodeId>) -> impl Iterator<Item = Nod
     after.chain(alive.range(..of)).copied().take(KEEPERS)
 }
 
-/// The actor that follows the nodes whose lines this node retains.
-pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
-    let host = Arc::clone(host);
-    ChildSpec::actor("kept-logs", move |cx| {
-        cx.watch(host.membership.watch(), || Reconcile);
-        cx.every(AGAIN, || Reconcile);
-        LogFollower { host: Arc::clone(&host), followed: BTreeMap::new() }
-    })
-}
-
-struct Reconcile;
-
-struct LogFollower {
-    host: Arc<Host>,
-    followed: BTreeMap<NodeId, AbortHandle>,
-}
-
-impl Actor for LogFollower {
-    type Message = Reconcile;
-
-    async fn handle(&mut self, _: Reconcile, cx: &Context<Reconcile>) -> TaskResult {
-        let host = &self.host;
-        let alive: BTreeSet<NodeId> =
-            host.membership.view().active().map(|member| member.node).collect();
-        let mine = |node: &NodeId| {
-            *node != host.id && keepers(*node, &alive).any(|keeper| keeper == host.id)
-        };
-        self.followed.retain(|node, following| {
-            let keep = alive.contains(node) && mine(node) && !following.is_finished();
-            if !keep {
-                following.abort();
-            }
-            keep
-        });
-        for node in alive.iter().copied().filter(mine) {
-            self.followed.entry(node).or_insert_with(|| cx.spawn(follow(Arc::clone(host), node)));
-        }
-        let state = host.control.state();
-        host.kept_logs.lock().retain(|node, _| state.index == 0 || state.nodes.contains_key(node));
-        Ok(())
-    }
-}
-
-async fn follow(host: Arc<Host>, node: NodeId) {
-    let (sender, mut lines) = mpsc::channel(LINES);
-    let request = LogRequest { everything: true, follow: true, ..LogRequest::default() };
-    let reading = remote(Arc::clone(&host), node, request, sender);
-    let (known, begun) = (host.kept_logs.newest(node), Instant::now());
-    let keeping = async {
-        while let Some(piece) = lines.recv().await {
-            // It begins with lines of the past, which an earlier stream may have brought.
-            let is_known = |line: &LogLine| line.at_ms <= known && begun.elapsed() < REPEATS;
-            if let Piece::Line(line) = piece
-                && !is_known(&line)
-            {
-                host.kept_logs.add(node, line);
-            }
-        }
-    };
-    tokio::join!(reading, keeping);
+/// About what a line takes in memory.
+pub(crate) fn size(line: &LogLine) -> usize {
+    size_of::<LogLine>() + line.node.len() + line.source.len() + line.line.len()
 }
 
 #[cfg(test)]

@@ -20,8 +20,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use self::primaries::PrimaryEvents;
 use crate::control::{Control, ProposeFailure};
 use crate::doctor::clocks;
-use crate::host::Host;
-use crate::observe;
+use crate::observe::{self, Cluster};
 
 /// The longest time between two passes. Time budgets expire without any change of state.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -30,18 +29,18 @@ const QUIET_INTERVAL_MS: u64 = 3000;
 /// Changes come in bursts; one pass serves them all.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
-pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
-    let host = Arc::clone(host);
+pub(crate) fn spec(cluster: &Arc<Cluster>) -> ChildSpec {
+    let cluster = Arc::clone(cluster);
     ChildSpec::actor("leader", move |cx| {
-        cx.watch(host.control.watch_state(), || Message::Changed);
-        cx.watch(host.control.watch_leadership(), || Message::Changed);
-        cx.watch(host.membership.watch(), || Message::Changed);
-        cx.watch(host.soft.watch_mine(), || Message::Changed);
-        cx.watch(host.soft.watch_others(), || Message::Changed);
+        cx.watch(cluster.control.watch_state(), || Message::Changed);
+        cx.watch(cluster.control.watch_leadership(), || Message::Changed);
+        cx.watch(cluster.membership.watch(), || Message::Changed);
+        cx.watch(cluster.soft.watch_mine(), || Message::Changed);
+        cx.watch(cluster.soft.watch_others(), || Message::Changed);
         cx.notify(Message::Reconcile);
         let timer = cx.timer(|| Message::Reconcile);
         Leader {
-            host: Arc::clone(&host),
+            cluster: Arc::clone(&cluster),
             timer,
             changing_voters: false,
             primaries: PrimaryEvents::default(),
@@ -56,7 +55,7 @@ enum Message {
 }
 
 struct Leader {
-    host: Arc<Host>,
+    cluster: Arc<Cluster>,
     timer: Timer,
     changing_voters: bool,
     primaries: PrimaryEvents,
@@ -71,8 +70,8 @@ impl Actor for Leader {
             Message::Changed => self.timer.set_at_most(DEBOUNCE),
             Message::VoterChangeEnded => self.changing_voters = false,
             Message::Reconcile => {
-                self.primaries.observe(&self.host);
-                let is_quiet = match self.host.control.led_group() {
+                self.primaries.observe(&self.cluster);
+                let is_quiet = match self.cluster.control.led_group() {
                     Some(group) => self.reconcile(&group, cx).await,
                     None => false,
                 };
@@ -90,13 +89,13 @@ impl Actor for Leader {
 impl Leader {
     /// Returns whether the next pass can wait longer.
     async fn reconcile(&mut self, group: &Group, cx: &Context<Message>) -> bool {
-        let (me, control) = (self.host.id, &self.host.control);
+        let (me, control) = (self.cluster.id, &self.cluster.control);
         let state = control.state();
         if state.nodes.is_empty() {
             return false;
         }
-        let (members, leadership) = (self.host.membership.view(), control.leadership());
-        let mut view = observe::view(&state, &members, &self.host.soft, &leadership);
+        let (members, leadership) = (self.cluster.membership.view(), control.leadership());
+        let mut view = observe::view(&state, &members, &self.cluster.soft, &leadership);
         view.voters_changing = group.status().borrow().changing;
         // The node that created the generation may have died before it was logged.
         let generation = control.generation();
@@ -113,7 +112,7 @@ impl Leader {
                 }
                 // The stored times may be right, and the leader's clock behind.
                 Action::Propose(Command::CorrectClock { .. })
-                    if !clocks::is_confirmed(&self.host, &state, &view).await => {}
+                    if !clocks::is_confirmed(&self.cluster, &state, &view).await => {}
                 Action::Propose(command) => placements.push(command),
                 other => rest.push(other),
             }
@@ -154,7 +153,7 @@ impl Leader {
     /// Events for nodes whose liveness differs from what the last event about
     /// it said.
     fn liveness_notes(&self, view: &View) -> Vec<Command> {
-        let state = self.host.control.state();
+        let state = self.cluster.control.state();
         let mut notes = Vec::new();
         for node in state.nodes.values() {
             let Some(liveness) = view.members.get(&node.id) else { continue };

@@ -26,8 +26,7 @@ use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
 };
-use rung_control_plane::state::{NodeRecord, PublicAddress};
-use rung_control_plane::state::{formats, release_history};
+use rung_control_plane::state::{NodeRecord, PublicAddress, formats, release_history};
 use rung_control_plane::{Answer, Command, State, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role, encoding};
@@ -36,6 +35,7 @@ use rung_transport::{CertificateAuthority, JoinToken, csr_public_key};
 use crate::bundles::Bundles;
 use crate::clock::now_ms;
 use crate::control::{Control, ProposeFailure};
+use crate::doctor::clocks::MAX_CLOCK_SKEW_MS;
 use crate::protocol::{
     AcmeAccount, Contact, Joiner, LeaderAnswer, LeaderReply, LeaderRequest, Welcome,
 };
@@ -44,8 +44,8 @@ use crate::settings::check_name;
 use crate::soft_state::SoftState;
 use crate::{access, observe};
 
-/// Clocks of two nodes may differ by so much.
-pub const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+pub(crate) const TWO_NODES: &str = "two nodes have no majority if either is lost: writes and changes \
+    then stop until it returns or you run `ctl recover --all`; add a third node";
 const MAX_VERSION: usize = 64;
 const MAX_TOKEN_TTL_S: u64 = 30 * 86_400;
 const BARRIER: Duration = Duration::from_secs(5);
@@ -468,7 +468,7 @@ impl LeaderRequests {
         };
         tracing::info!(name = joiner.name, %node, "admitted a node");
         if self.control.state().nodes.len() == 2 {
-            tracing::warn!("{}", crate::status::TWO_NODES);
+            tracing::warn!("{TWO_NODES}");
         }
         let welcome = self.sign(node, &joiner.csr)?;
         Ok(LeaderAnswer::Welcome(Box::new(welcome)))

@@ -11,7 +11,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::state::PublicAddress;
 use rung_proto::{Code, Failure};
 
-use crate::doctor::finding;
+use crate::findings::finding;
 use crate::settings::Settings;
 
 /// Why a node cannot listen yet.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::clock::now_ms;
 use crate::host::Host;
-use crate::kept_logs::keepers;
+use crate::kept_logs::{keepers, size};
 use crate::node::Node;
 use crate::protocol::{LogRequest, STREAM_LOGS};
 use crate::role::{AppLine, AppLog};
@@ -111,11 +111,6 @@ impl Newest {
             self.bytes -= size(&oldest);
         }
     }
-}
-
-/// About what a line takes in memory.
-pub(crate) fn size(line: &LogLine) -> usize {
-    size_of::<LogLine>() + line.node.len() + line.source.len() + line.line.len()
 }
 
 /// Reads the past of all sources at once until `deadline`. Returns it with the
@@ -262,26 +257,26 @@ pub async fn serve(node: &Node, header: &[u8], mut stream: MeshStream) {
 
 pub(crate) async fn local(node: Node, request: LogRequest, out: mpsc::Sender<Piece>) {
     if let Some(gone) = request.of {
-        return kept_lines(&node.host, gone, &request, &out).await;
+        return kept_lines(&node, gone, &request, &out).await;
     }
     if request.everything {
         return all_lines(&node, &out).await;
     }
     match (request.app.clone(), request.role) {
         (Some(app), _) => app_lines(&node, &app, &request, &out).await,
-        (None, Some(role)) => role_lines(&node.host, role, &request, &out).await,
+        (None, Some(role)) => role_lines(&node, role, &request, &out).await,
         (None, None) => {}
     }
 }
 
 /// What this node has kept of one that is down.
-async fn kept_lines(host: &Host, gone: NodeId, request: &LogRequest, out: &mpsc::Sender<Piece>) {
+async fn kept_lines(node: &Node, gone: NodeId, request: &LogRequest, out: &mpsc::Sender<Piece>) {
     let source = match (&request.app, request.role) {
         (Some(app), _) => app,
         (None, Some(role)) => role.name(),
         (None, None) => return,
     };
-    for line in host.kept_logs.of(gone, source, request.lines as usize) {
+    for line in node.kept_logs.of(gone, source, request.lines as usize) {
         if out.send(Piece::Line(line)).await.is_err() {
             return;
         }
@@ -293,9 +288,9 @@ async fn kept_lines(host: &Host, gone: NodeId, request: &LogRequest, out: &mpsc:
 async fn all_lines(node: &Node, out: &mpsc::Sender<Piece>) {
     let mut followed = JoinSet::new();
     for role in Role::ALL {
-        let (host, out) = (Arc::clone(&node.host), out.clone());
+        let (node, out) = (node.clone(), out.clone());
         let request = LogRequest { follow: true, lines: FIRST, ..LogRequest::default() };
-        followed.spawn(async move { role_lines(&host, role, &request, &out).await });
+        followed.spawn(async move { role_lines(&node, role, &request, &out).await });
     }
     let (mut state, mut known) = (node.host.control.watch_state(), BTreeSet::new());
     loop {
@@ -350,10 +345,10 @@ async fn app_lines(node: &Node, app: &str, request: &LogRequest, out: &mpsc::Sen
     }
 }
 
-async fn role_lines(node: &Host, role: Role, request: &LogRequest, out: &mpsc::Sender<Piece>) {
+async fn role_lines(node: &Node, role: Role, request: &LogRequest, out: &mpsc::Sender<Piece>) {
     let line = |at_ms: u64, text: String| LogLine {
         at_ms,
-        node: node.name().to_owned(),
+        node: node.host.name().to_owned(),
         source: role.name().to_owned(),
         instance: None,
         line: text,

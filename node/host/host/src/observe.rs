@@ -5,12 +5,29 @@ use std::collections::BTreeMap;
 use rung_api::NodeState;
 use rung_control_plane::queries::view::Liveness;
 use rung_control_plane::{State, View};
-use rung_membership::{MemberState, MembershipView};
+use rung_membership::{MemberState, Membership, MembershipView};
 use rung_proto::NodeId;
+use rung_transport::Mesh;
 
 use crate::clock::{now_ms, step_ms};
+use crate::control::Control;
 use crate::protocol::Leadership;
 use crate::soft_state::SoftState;
+
+/// This node's handles to the cluster, for the actors that need no other part of the host.
+pub struct Cluster {
+    pub id: NodeId,
+    pub mesh: Mesh,
+    pub membership: Membership,
+    pub control: Control,
+    pub soft: SoftState,
+}
+
+impl Cluster {
+    pub(crate) fn view(&self) -> View {
+        view(&self.control.state(), &self.membership.view(), &self.soft, &self.control.leadership())
+    }
+}
 
 pub fn node_state(state: MemberState) -> NodeState {
     match state {

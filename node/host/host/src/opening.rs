@@ -6,8 +6,8 @@ use rung_proto::{Code, Failure, Role};
 use rung_wal::Recovery;
 
 use crate::bootstrap::{Beginning, Creation};
-use crate::control::GROUP;
-use crate::host::{Host, OUTDATED};
+use crate::control::{GROUP, OUTDATED};
+use crate::host::Host;
 
 /// Opens this node's replica of the control group, if it has one that works; the first
 /// node of a cluster makes it.

@@ -90,7 +90,7 @@ impl<S> Port<S> {
                 Cause::Error(_) => "check the address and the node's permissions, then restart it",
                 _ => "stop the program that listens there; the node retries automatically",
             };
-            crate::doctor::finding(Severity::Problem, check, describe(closed), next)
+            crate::findings::finding(Severity::Problem, check, describe(closed), next)
         };
         self.state.borrow().closed.iter().map(finding).collect()
     }

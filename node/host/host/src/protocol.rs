@@ -9,16 +9,18 @@ use rung_api::soft::first_generation;
 use rung_api::{
     ChangeAnswer, ChangeRequest, ExternalAccount, Scaling, Token, TokenCreated, TokenRequest,
 };
-use rung_control_plane::state::bindings::ByRole;
-use rung_control_plane::state::bindings::password_fields;
+use rung_control_plane::state::bindings::{ByRole, password_fields};
 use rung_control_plane::state::command::AlertCommand;
 use rung_control_plane::state::idempotency::IdempotencyKey;
 use rung_control_plane::state::restore::Restore;
 use rung_control_plane::state::{Pin, PublicAddress};
 use rung_control_plane::{Delta, State};
 use rung_proto::format::first_format;
-use rung_proto::{ClusterId, Digest, Incarnation, NodeId, OperationId, Role};
-use rung_transport::StreamKind;
+use rung_proto::{
+    ClusterId, Code, Digest, Failure, Incarnation, NodeId, OperationId, Role, encoding,
+};
+use rung_transport::{CallRefusal, StreamKind};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Numbered services of the mesh. A number is never used for something else.
@@ -70,6 +72,8 @@ pub mod service {
 
 /// Names of the actors that other nodes may call; both have the role control.
 pub mod actor {
+    /// Nodes without a replica of the control group refuse their requests.
+    pub const ROLE: rung_proto::Role = rung_proto::Role::Control;
     /// Takes a `LeaderRequest`.
     pub const LEADER_REQUESTS: &str = "leader-requests";
     /// Takes an `EnvRequest`.
@@ -508,4 +512,12 @@ pub struct LogRequest {
     /// Not its own lines, but what it has kept of a node that is down.
     #[serde(default)]
     pub of: Option<NodeId>,
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallRefusal> {
+    encoding::decode(body).map_err(|error| {
+        Failure::new(Code::Usage, "a request from another node cannot be decoded")
+            .because(error)
+            .into()
+    })
 }

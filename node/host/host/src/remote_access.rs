@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clock::now_ms;
 use crate::host::Host;
 use crate::protocol::{LeaderAnswer, LeaderRequest};
-use crate::tasks::endless;
+use crate::role::endless;
 
 /// The first cluster format with operators.
 const OPERATORS_SINCE: u32 = 11;

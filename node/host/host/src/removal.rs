@@ -16,8 +16,9 @@ use rung_proto::{Code, Failure, NodeId};
 use rung_runtime::TaskResult;
 use rung_transport::{CallError, Lane};
 
+use crate::bootstrap::stored_contacts;
 use crate::data_dir::DataDir;
-use crate::host::{Host, stored_contacts};
+use crate::host::Host;
 use crate::protocol::service;
 
 /// Exists in the data directory of a node that has learned of its removal.

@@ -15,11 +15,9 @@ use rung_transport::{CallError, PeerIdentity};
 use tokio::time::timeout;
 
 use crate::control::{ASK, PROPOSE};
-use crate::host::Host;
+use crate::leader_requests::LeaderRequests;
 use crate::protocol::{EnvAnswer, EnvRequest, LeaderReply, LeaderRequest, actor};
 
-/// Both belong to the role control; nodes without a replica refuse by saying so.
-pub const ROLE: Role = Role::Control;
 /// Requests of each kind that wait; more are refused.
 const WAITING: usize = 64;
 /// Each may wait for a quorum, so they are worked on beside each other. What they
@@ -47,8 +45,8 @@ impl RequestActors {
     /// # Errors
     /// When there is one of that name already.
     pub fn route(&self, router: &ActorRouter) -> Result<(), RouteTaken> {
-        router.route(Some(ROLE), actor::LEADER_REQUESTS, self.leader.clone())?;
-        router.route(Some(ROLE), actor::APP_ENV, self.app_env.clone())
+        router.route(Some(actor::ROLE), actor::LEADER_REQUESTS, self.leader.clone())?;
+        router.route(Some(actor::ROLE), actor::APP_ENV, self.app_env.clone())
     }
 
     /// Asks this node's own leader actor, on the same terms as other nodes.
@@ -67,11 +65,15 @@ impl RequestActors {
     }
 }
 
-pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
-    let (inboxes, here, there) = (&node.request_actors, Arc::clone(node), Arc::clone(node));
+pub(crate) fn specs(
+    me: NodeId,
+    inboxes: &RequestActors,
+    requests: &LeaderRequests,
+) -> Vec<ChildSpec> {
+    let (here, there) = (Arc::new(requests.clone()), requests.clone());
     vec![
         request_server(actor::LEADER_REQUESTS, &inboxes.leader, LEADER, move |request, from| {
-            serve_leader(Arc::clone(&here), request, from)
+            serve_leader(me, Arc::clone(&here), request, from)
         }),
         request_server(actor::APP_ENV, &inboxes.app_env, APP_ENV, move |request, from| {
             std::future::ready(app_env(&there, &request, &from))
@@ -80,16 +82,17 @@ pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
 }
 
 async fn serve_leader(
-    node: Arc<Host>,
+    me: NodeId,
+    requests: Arc<LeaderRequests>,
     mut request: LeaderRequest,
     from: PeerIdentity,
 ) -> Result<LeaderReply, Failure> {
     let from = from.node;
     if let LeaderRequest::Change(change) | LeaderRequest::KeyedChange { request: change, .. } =
         &mut request
-        && from != node.id
+        && from != me
     {
-        let via = node.control.state().node_name(from);
+        let via = requests.control.state().node_name(from);
         change.requested_by = format!("{} via {via}", change.requested_by);
     }
     // A renewal or an admission may be forwarded by a seed: it proves itself by
@@ -101,7 +104,7 @@ async fn serve_leader(
     {
         return Err(speaks_for(from, *about));
     }
-    let state = node.control.state();
+    let state = requests.control.state();
     let serves_tls = state.owns(from, Role::Lb) || state.owns(from, Role::Cdn);
     if matches!(request, LeaderRequest::CertificateKey { .. }) && !serves_tls {
         let why = "only load balancers and edges may request private keys";
@@ -111,7 +114,7 @@ async fn serve_leader(
         let why = "only name servers may request TSIG secrets";
         return Err(Failure::new(Code::IdentityRefused, why));
     }
-    Ok(node.leader_requests.serve(request).await)
+    Ok(requests.serve(request).await)
 }
 
 fn speaks_for(from: NodeId, about: NodeId) -> Failure {
@@ -122,15 +125,19 @@ fn speaks_for(from: NodeId, about: NodeId) -> Failure {
 }
 
 /// Gives an app's variables to a node that runs it, and to no other.
-fn app_env(node: &Host, request: &EnvRequest, from: &PeerIdentity) -> Result<EnvAnswer, Failure> {
-    let state = node.control.state();
+fn app_env(
+    requests: &LeaderRequests,
+    request: &EnvRequest,
+    from: &PeerIdentity,
+) -> Result<EnvAnswer, Failure> {
+    let state = requests.control.state();
     let runs_it = state.instances_of(&request.app).any(|instance| instance.node == from.node)
         || state.active_runs_of(&request.app).any(|run| run.node == Some(from.node));
     if !runs_it {
         let why = "the node runs no instance of that app";
         return Err(Failure::new(Code::Precondition, why));
     }
-    node.leader_requests.env_answer(request)
+    requests.env_answer(request)
 }
 
 #[cfg(test)]
@@ -169,7 +176,7 @@ mod tests {
         let actors = Actors::new();
         let stalled =
             ChildSpec::actor_with_inbox(actor::LEADER_REQUESTS, &requests.leader, |_| Stalled);
-        let stalled = Supervisor::root(Arc::clone(&actors)).spawn(stalled.role(ROLE), drop);
+        let stalled = Supervisor::root(Arc::clone(&actors)).spawn(stalled.role(actor::ROLE), drop);
         let waiting: Vec<_> = (0..WAITING)
             .map(|_| requests.leader.ask(LeaderRequest::Members, me(), Instant::now() + ASK))
             .collect();
@@ -179,7 +186,7 @@ mod tests {
         let status = actors.status();
         let status = status.iter().find(|actor| actor.name == actor::LEADER_REQUESTS).unwrap();
         assert_eq!((status.depth, status.capacity), (WAITING as u64, WAITING as u64));
-        assert_eq!(status.role, Some(ROLE));
+        assert_eq!(status.role, Some(actor::ROLE));
         let refused = requests.ask_leader_here(me(), LeaderRequest::Members).await.unwrap_err();
         assert!(refused.is_overloaded() && !refused.outcome_unknown(), "{refused}");
 

@@ -12,7 +12,7 @@ use rung_api::{Finding, LogSearch, Status};
 use rung_budget::Usage;
 use rung_control_plane::{State, View};
 use rung_proto::{Code, Failure, Incarnation, InstanceId, NodeId, Role};
-use rung_runtime::ChildSpec;
+use rung_runtime::{ChildSpec, Shutdown, TaskResult};
 use serde::Serialize;
 
 pub use rung_logs::{Format as LogFormat, LogFiles, OutputLine};
@@ -151,4 +151,20 @@ pub struct AppLine {
     /// Nothing where the line is not from a process.
     pub instance: Option<InstanceId>,
     pub text: String,
+}
+
+/// A task that has nothing to put in order: it ends as soon as it shall.
+pub fn endless<F>(name: &str, task: impl Fn() -> F + Send + Sync + 'static) -> ChildSpec
+where
+    F: Future<Output = TaskResult> + Send + 'static,
+{
+    ChildSpec::task(name, move |mut shutdown: Shutdown| {
+        let running = task();
+        async move {
+            tokio::select! {
+                result = running => result,
+                () = shutdown.requested() => Ok(()),
+            }
+        }
+    })
 }

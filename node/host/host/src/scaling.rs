@@ -7,8 +7,8 @@ use rung_control_plane::decisions::autoscale::Autoscaler;
 use rung_proto::{Code, Failure};
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 
-use crate::host::Host;
 use crate::leader::propose;
+use crate::observe::Cluster;
 
 /// The longest time between two evaluations.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -36,17 +36,17 @@ impl Scaling {
         Self { inbox: Inbox::new(INBOX_CAPACITY), scale_down_window }
     }
 
-    pub(crate) fn spec(&self, host: &Arc<Host>) -> ChildSpec {
+    pub(crate) fn spec(&self, cluster: &Arc<Cluster>) -> ChildSpec {
         let window_ms = u64::try_from(self.scale_down_window.as_millis()).unwrap_or(u64::MAX);
-        let host = Arc::clone(host);
+        let cluster = Arc::clone(cluster);
         ChildSpec::actor_with_inbox("autoscaler", &self.inbox, move |cx| {
-            cx.watch(host.control.watch_state(), || Message::Changed);
-            cx.watch(host.soft.watch_mine(), || Message::Changed);
-            cx.watch(host.soft.watch_others(), || Message::Changed);
-            cx.watch(host.control.watch_leadership(), || Message::Changed);
+            cx.watch(cluster.control.watch_state(), || Message::Changed);
+            cx.watch(cluster.soft.watch_mine(), || Message::Changed);
+            cx.watch(cluster.soft.watch_others(), || Message::Changed);
+            cx.watch(cluster.control.watch_leadership(), || Message::Changed);
             cx.notify(Message::Evaluate);
             AutoscalerActor {
-                host: Arc::clone(&host),
+                cluster: Arc::clone(&cluster),
                 autoscaler: Autoscaler::new(window_ms),
                 started: Instant::now(),
                 timer: cx.timer(|| Message::Evaluate),
@@ -68,7 +68,7 @@ impl Scaling {
 }
 
 struct AutoscalerActor {
-    host: Arc<Host>,
+    cluster: Arc<Cluster>,
     autoscaler: Autoscaler,
     /// The origin of the autoscaler's monotonic clock.
     started: Instant,
@@ -80,18 +80,18 @@ impl Actor for AutoscalerActor {
     const INTERRUPTIBLE: bool = true;
 
     async fn handle(&mut self, message: Message, _: &Context<Message>) -> TaskResult {
-        let control = &self.host.control;
+        let control = &self.cluster.control;
         match message {
             Message::Changed if control.led_group().is_some() => self.timer.set_at_most(DEBOUNCE),
             Message::Changed => {}
             Message::Explain(reply) => {
-                reply.send(self.autoscaler.explain(&control.state(), &self.host.view()));
+                reply.send(self.autoscaler.explain(&control.state(), &self.cluster.view()));
             }
             Message::Evaluate => {
                 let state = control.state();
                 if control.led_group().is_some() && state.generation >= control.generation() {
                     let now_ms = u64::try_from(self.started.elapsed().as_millis())?;
-                    for change in self.autoscaler.look(now_ms, &state, &self.host.view()) {
+                    for change in self.autoscaler.look(now_ms, &state, &self.cluster.view()) {
                         propose(control, change, None).await;
                     }
                 }

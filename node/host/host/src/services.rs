@@ -1,6 +1,7 @@
 //! What other nodes may call on this one.
 
-use std::sync::Arc;
+use std::future::ready;
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -9,18 +10,18 @@ use rung_api::soft::NodeSoftState;
 use rung_consensus::ByteStream;
 use rung_control_plane::state::sealed::ClusterKey;
 use rung_proto::{Code, Failure, encoding};
-use rung_runtime::service as handler;
+use rung_runtime::{ActorRouter, service as handler};
 use rung_transport::{CallRefusal, IncomingCall, JoinHandler};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 
-use crate::host::{Host, HostCell, found};
+use crate::clock::now_ms;
+use crate::host::{Host, start_failure};
 use crate::leader_requests::check_clock;
 use crate::node::Node;
 use crate::protocol::{
     ControlGroupRequest, FetchBundle, JoinRequest, LeaderAnswer, LeaderRequest, STREAM_BUNDLE,
-    STREAM_FOLLOW, STREAM_LOG_SEARCH, STREAM_LOGS, STREAM_SNAPSHOT, service,
+    STREAM_FOLLOW, STREAM_LOG_SEARCH, STREAM_LOGS, STREAM_SNAPSHOT, decode, service,
 };
 use crate::{follow, log_search, logs, traces};
 
@@ -29,12 +30,12 @@ const FETCHES: usize = 4;
 /// How long a further one waits for its turn.
 const FETCH_WAIT: std::time::Duration = std::time::Duration::from_secs(120);
 
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallRefusal> {
-    encoding::decode(body).map_err(|error| {
-        Failure::new(Code::Usage, "a request from another node cannot be decoded")
-            .because(error)
-            .into()
-    })
+/// What the mesh's handlers find the node by, once it is there.
+pub(crate) type HostCell = Arc<OnceLock<Weak<Host>>>;
+
+/// The node, unless it is still starting or has ended.
+fn found(cell: &HostCell) -> Option<Arc<Host>> {
+    cell.get().and_then(Weak::upgrade)
 }
 
 fn encode<T: Serialize>(value: &T) -> Bytes {
@@ -61,71 +62,42 @@ pub fn register(running: &Node) -> Result<(), Failure> {
             .boxed()
         }),
     )?;
-    let membership = node.membership.clone();
-    node.serve_calls(
-        service::MEMBERSHIP,
-        "membership",
-        handler(move |call: IncomingCall| {
-            let membership = membership.clone();
-            async move {
-                let answer = membership.exchange(call.from.node, call.body).await;
-                answer.map_err(|error| Failure::new(Code::Usage, error.to_string()).into())
-            }
-        }),
-    )?;
-    let here = running.clone();
-    node.serve_calls(
-        service::SOFT_STATE,
-        "soft-state",
-        handler(move |call: IncomingCall| soft_state(here.clone(), call)),
-    )?;
-    let here = running.clone();
-    node.serve_calls(
-        service::SOFT_STATE_PATCH,
-        "soft-state-patch",
-        handler(move |call: IncomingCall| soft_state_patch(here.clone(), call)),
-    )?;
-    node.serve_calls(service::ACTORS, "actors", node.router.service())?;
-    let here = Arc::clone(node);
+    serve(running, service::MEMBERSHIP, "membership", |node, call| async move {
+        let answer = node.host.membership.exchange(call.from.node, call.body).await;
+        answer.map_err(|error| Failure::new(Code::Usage, error.to_string()).into())
+    })?;
+    serve(running, service::SOFT_STATE, "soft-state", soft_state)?;
+    serve(running, service::SOFT_STATE_PATCH, "soft-state-patch", soft_state_patch)?;
+    let router = ActorRouter::new(node.incarnation);
+    let routed = node.request_actors.route(&router);
+    routed.map_err(|error| start_failure("an actor is registered twice", &error))?;
+    node.serve_calls(service::ACTORS, "actors", router.service())?;
     let places = Arc::new(Semaphore::new(FETCHES));
-    node.serve_calls(
-        service::FETCH_BUNDLE,
-        "fetch-bundle",
-        handler(move |call: IncomingCall| {
-            fetch_bundle(Arc::clone(&here), Arc::clone(&places), call)
-        }),
-    )?;
-    let here = Arc::clone(node);
-    node.serve_calls(
-        service::CHAOS,
-        "chaos",
-        handler(move |call: IncomingCall| {
-            let done =
-                decode(&call.body).and_then(|request| Ok(here.chaos.apply(&here, &request)?));
-            async move { done.map(|()| Bytes::new()) }
-        }),
-    )?;
-    let here = Arc::clone(node);
-    node.serve_calls(
-        service::TRACE,
-        "trace",
-        handler(move |call: IncomingCall| {
-            let steps = traces::answer(&here, &call.body);
-            async move { Ok(Bytes::from(encoding::encode(&steps))) }
-        }),
-    )?;
-    let actors = Arc::clone(&node.actors);
-    node.serve_calls(
-        service::ACTOR_TREE,
-        "actor-tree",
-        handler(move |_| std::future::ready(Ok(encode(&actors.status())))),
-    )?;
-    node.serve_calls(
-        service::CLOCK,
-        "clock",
-        handler(|_| std::future::ready(Ok(encode(&crate::clock::now_ms())))),
-    )?;
+    serve(running, service::FETCH_BUNDLE, "fetch-bundle", move |node, call| {
+        fetch_bundle(node.host, Arc::clone(&places), call)
+    })?;
+    serve(running, service::CHAOS, "chaos", |node, call| {
+        let done = decode(&call.body).and_then(|it| Ok(node.chaos.apply(&node.host, &it)?));
+        ready(done.map(|()| Bytes::new()))
+    })?;
+    serve(running, service::TRACE, "trace", |node, call| {
+        ready(Ok(encode(&traces::answer(&node.host, &node.role_log.traces, &call.body))))
+    })?;
+    serve(running, service::ACTOR_TREE, "actor-tree", |node, _| {
+        ready(Ok(encode(&node.host.actors.status())))
+    })?;
+    serve(running, service::CLOCK, "clock", |_, _| ready(Ok(encode(&now_ms()))))?;
     register_streams(running)
+}
+
+fn serve<F: Future<Output = Result<Bytes, CallRefusal>> + Send + 'static>(
+    node: &Node,
+    number: u16,
+    name: &'static str,
+    respond: impl Fn(Node, IncomingCall) -> F + Send + Sync + 'static,
+) -> Result<(), Failure> {
+    let here = node.clone();
+    node.host.serve_calls(number, name, handler(move |call| respond(here.clone(), call)))
 }
 
 fn register_streams(running: &Node) -> Result<(), Failure> {
@@ -166,13 +138,8 @@ fn register_streams(running: &Node) -> Result<(), Failure> {
 ///
 /// # Errors
 /// When it is there already.
-pub fn register_control_group(node: &Arc<Host>) -> Result<(), Failure> {
-    let here = Arc::clone(node);
-    node.serve_calls(
-        service::CONTROL_GROUP,
-        "control-group",
-        handler(move |call: IncomingCall| control_group(Arc::clone(&here), call)),
-    )
+pub fn register_control_group(node: &Node) -> Result<(), Failure> {
+    serve(node, service::CONTROL_GROUP, "control-group", |it, call| control_group(it.host, call))
 }
 
 async fn soft_state_patch(node: Node, mut call: IncomingCall) -> Result<Bytes, CallRefusal> {

@@ -11,9 +11,30 @@ use rung_control_plane::state::{NodeRecord, Pin};
 use rung_control_plane::{State, View};
 use rung_proto::{NodeId, Role};
 
+use crate::leader_requests::TWO_NODES;
+
 const FINISHED_OPERATIONS: usize = 10;
-pub(crate) const TWO_NODES: &str = "two nodes have no majority if either is lost: writes and changes \
-    then stop until it returns or you run `ctl recover --all`; add a third node";
+
+impl crate::node::Node {
+    /// What `ctl status` shows.
+    pub fn status(&self, view: &View) -> Status {
+        let mut status = self.status_without_ports(view);
+        let closed = crate::doctor::ports::closed(self, &self.host.control.state(), view);
+        status.warnings.splice(..0, closed.into_iter().map(|it| it.message));
+        status
+    }
+
+    /// For `ctl doctor`, in which a closed port is a problem instead of a warning.
+    pub(crate) fn status_without_ports(&self, view: &View) -> Status {
+        let state = self.host.control.state();
+        let mut status = status(self.host.id, &state, view);
+        for role in self.roles.iter() {
+            role.status(&state, view, &mut status);
+        }
+        self.subsystems.iter().for_each(|it| it.status(&mut status));
+        status
+    }
+}
 
 /// The status without what roles add to it, as seen from node `me`.
 pub fn status(me: NodeId, state: &State, view: &View) -> Status {

@@ -120,7 +120,7 @@ pub(crate) async fn start(host: &Arc<Host>, has_peer: bool) -> Result<(), Failur
     let serve = rung_runtime::service(move |call: IncomingCall| {
         let host = Arc::clone(&here);
         async move {
-            let runs = crate::services::decode(&call.body)?;
+            let runs = crate::protocol::decode(&call.body)?;
             let message = |reply| Message::Heartbeat(call.from.node, runs, reply);
             Ok(host.storage_health.call(message).await?)
         }

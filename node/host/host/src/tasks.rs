@@ -15,24 +15,27 @@ use rung_control_plane::State;
 use rung_control_plane::state::PublicAddress;
 use rung_proto::Role;
 use rung_proto::format::FORMAT;
-use rung_runtime::{ChildSpec, Shutdown, TaskResult};
+use rung_runtime::{ChildSpec, TaskResult};
 use tokio::time::timeout;
 
 use crate::host::Host;
+use crate::node::Node;
 use crate::protocol::LeaderRequest;
+use crate::role::endless;
 use crate::{
-    certificates, control_recovery, follow, kept_logs, leader, request_actors, role_actor, seed,
+    certificates, control_recovery, follow, leader, log_follower, request_actors, role_actor, seed,
 };
 
 /// How soon the leader is told again of a start that it does not know yet.
 const ANNOUNCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// The actors that every node has.
-pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
-    let mut control = request_actors::specs(node);
+pub(crate) fn specs(running: &Node) -> Vec<ChildSpec> {
+    let (node, cluster) = (&running.host, running.host.cluster());
+    let mut control = request_actors::specs(node.id, &node.request_actors, &node.leader_requests);
     control.extend([
-        leader::spec(node),
-        node.leader_requests.scaling.spec(node),
+        leader::spec(&cluster),
+        node.leader_requests.scaling.spec(&cluster),
         task(node, "follow", follow_control),
         control_replica::spec(node),
         task(node, "generations", control_recovery::follow_generations),
@@ -44,7 +47,7 @@ pub(crate) fn specs(node: &Arc<Host>) -> Vec<ChildSpec> {
         round_trips::spec(node),
         state_cache::spec(node),
         sampler::spec(node),
-        kept_logs::spec(node),
+        log_follower::spec(running),
         task(node, "removal", crate::removal::run),
         task(node, "announce", announce),
         task(node, "certificate", certificates::run),
@@ -70,22 +73,6 @@ where
 {
     let node = Arc::clone(node);
     endless(name, move || run(Arc::clone(&node)))
-}
-
-/// A task that has nothing to put in order: it ends as soon as it shall.
-pub fn endless<F>(name: &str, task: impl Fn() -> F + Send + Sync + 'static) -> ChildSpec
-where
-    F: Future<Output = TaskResult> + Send + 'static,
-{
-    ChildSpec::task(name, move |mut shutdown: Shutdown| {
-        let running = task();
-        async move {
-            tokio::select! {
-                result = running => result,
-                () = shutdown.requested() => Ok(()),
-            }
-        }
-    })
 }
 
 async fn follow_control(node: Arc<Host>) -> TaskResult {

@@ -67,18 +67,18 @@ impl Traces {
     }
 }
 
-fn here(host: &Host, trace: TraceId) -> Vec<TraceStep> {
+fn here(host: &Host, traces: &Traces, trace: TraceId) -> Vec<TraceStep> {
     let state = host.control.state();
-    host.role_log.traces.of(trace, |node| state.node_name(node.unwrap_or(host.id)))
+    traces.of(trace, |node| state.node_name(node.unwrap_or(host.id)))
 }
 
 /// Answers another node.
-pub(crate) fn answer(host: &Host, question: &[u8]) -> Vec<TraceStep> {
-    encoding::decode(question).map_or_else(|_| Vec::new(), |trace| here(host, trace))
+pub(crate) fn answer(host: &Host, traces: &Traces, question: &[u8]) -> Vec<TraceStep> {
+    encoding::decode(question).map_or_else(|_| Vec::new(), |trace| here(host, traces, trace))
 }
 
 /// What all nodes that answer did for a request, in order of time.
-pub(crate) async fn everywhere(host: &Host, trace: TraceId) -> Vec<TraceStep> {
+pub(crate) async fn everywhere(host: &Host, traces: &Traces, trace: TraceId) -> Vec<TraceStep> {
     let members = host.membership.view();
     let others = members.active().map(|member| member.node).filter(|other| *other != host.id);
     let asked = others.map(|other| {
@@ -87,7 +87,8 @@ pub(crate) async fn everywhere(host: &Host, trace: TraceId) -> Vec<TraceStep> {
     });
     let answers = join_all(asked).await.into_iter().flatten();
     let theirs = answers.filter_map(|answer| encoding::decode::<Vec<TraceStep>>(&answer).ok());
-    let mut steps: Vec<TraceStep> = here(host, trace).into_iter().chain(theirs.flatten()).collect();
+    let mut steps: Vec<TraceStep> =
+        here(host, traces, trace).into_iter().chain(theirs.flatten()).collect();
     steps.sort_by_key(|step| step.at_us);
     steps
 }

@@ -9,12 +9,13 @@ use rung_control_plane::{State, View};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;
 
-use super::finding;
 use crate::clock::now_ms;
-use crate::host::Host;
-use crate::leader_requests::MAX_CLOCK_SKEW_MS;
+use crate::findings::finding;
+use crate::observe::Cluster;
 use crate::protocol::service;
 
+/// Clocks of two nodes may differ by so much.
+pub const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const FORMAT: u32 = 16;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const WARNING_MS: u64 = 1000;
@@ -27,31 +28,31 @@ struct Reading {
     error_ms: u64,
 }
 
-pub(super) async fn findings(host: &Host, state: &State, view: &View) -> Vec<Finding> {
-    compare(read_all(host, state, view).await.into_iter().flatten().collect())
+pub async fn findings(cluster: &Cluster, state: &State, view: &View) -> Vec<Finding> {
+    compare(read_all(cluster, state, view).await.into_iter().flatten().collect())
 }
 
 /// Whether most of the nodes that are up confirm the local clock.
-pub(crate) async fn is_confirmed(host: &Host, state: &State, view: &View) -> bool {
-    let readings = read_all(host, state, view).await;
+pub(crate) async fn is_confirmed(cluster: &Cluster, state: &State, view: &View) -> bool {
+    let readings = read_all(cluster, state, view).await;
     let agrees = |it: &&Reading| it.offset_ms.unsigned_abs() <= MAX_CLOCK_SKEW_MS;
     readings.is_empty() || readings.iter().flatten().filter(agrees).count() * 2 > readings.len()
 }
 
-async fn read_all(host: &Host, state: &State, view: &View) -> Vec<Option<Reading>> {
+async fn read_all(cluster: &Cluster, state: &State, view: &View) -> Vec<Option<Reading>> {
     let mut calls = Vec::new();
     for node in state.nodes.values().filter(|it| state.format >= FORMAT && view.is_up(it.id)) {
-        calls.push(read(host, node.id, node.name.clone()));
+        calls.push(read(cluster, node.id, node.name.clone()));
     }
     join_all(calls).await
 }
 
-async fn read(host: &Host, id: NodeId, node: String) -> Option<Reading> {
-    if id == host.id {
+async fn read(cluster: &Cluster, id: NodeId, node: String) -> Option<Reading> {
+    if id == cluster.id {
         return Some(Reading { node, offset_ms: 0, error_ms: 0 });
     }
     let (started, sent_ms) = (Instant::now(), now_ms());
-    let response = host.mesh.call(id, Lane::Calls, service::CLOCK, Bytes::new(), TIMEOUT).await;
+    let response = cluster.mesh.call(id, Lane::Calls, service::CLOCK, Bytes::new(), TIMEOUT).await;
     let remote_ms: u64 = encoding::decode(&response.ok()?).ok()?;
     let error_ms = u64::try_from(started.elapsed().as_millis() / 2).ok()?;
     let offset_ms = remote_ms.wrapping_sub(sent_ms + error_ms).cast_signed();

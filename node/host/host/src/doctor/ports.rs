@@ -6,7 +6,7 @@ use rung_control_plane::state::rules::rules;
 use rung_control_plane::{State, View};
 use rung_proto::Role;
 
-use super::finding;
+use crate::findings::finding;
 use crate::{Node, PortOwner};
 
 pub(crate) fn closed_here(node: &Node) -> Vec<(Role, Finding)> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rung_control_plane::queries::failovers::{Failover, Failovers};
 use rung_control_plane::{Command, State};
 
-use crate::host::Host;
+use crate::observe::Cluster;
 
 const EVENT: &str = "new-primary";
 /// Limits the work of followers, whose soft state can change continuously.
@@ -25,14 +25,14 @@ pub(super) struct PrimaryEvents {
 }
 
 impl PrimaryEvents {
-    pub fn observe(&mut self, host: &Host) {
+    pub fn observe(&mut self, cluster: &Cluster) {
         let is_recent = self.observed.is_some_and(|at| at.elapsed() < MIN_INTERVAL);
-        if is_recent && host.control.led_group().is_none() {
+        if is_recent && cluster.control.led_group().is_none() {
             return;
         }
         self.observed = Some(Instant::now());
-        let (state, mine) = (host.control.state(), host.soft.mine());
-        let others = Arc::clone(&host.soft.watch_others().borrow());
+        let (state, mine) = (cluster.control.state(), cluster.soft.mine());
+        let others = Arc::clone(&cluster.soft.watch_others().borrow());
         self.pending.extend(self.failovers.observe(others.values().chain([&mine]), &state));
         self.pending.drain(..self.pending.len().saturating_sub(MAX_PENDING));
         self.forget_recorded(&state);

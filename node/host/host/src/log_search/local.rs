@@ -117,7 +117,7 @@ async fn follow(
 
 /// Searches the lines of a role, which are in memory.
 async fn read_role(node: &Node, role: Role, search: &Search, sink: &Sink) -> Result<(), Stopped> {
-    let (log, wanted) = (&node.host.role_log, &search.wanted);
+    let (log, wanted) = (&node.role_log, &search.wanted);
     let convert = |line: &Arc<RoleLine>| LogMatch {
         at_ms: line.at_ms,
         node: sink.node.clone(),

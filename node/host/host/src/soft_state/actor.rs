@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::{RETRY, lock};
-use crate::host::Host;
+use crate::observe::Cluster;
 use crate::protocol::service;
 
 /// How long a peer may take to acknowledge a push.
@@ -34,15 +34,15 @@ pub(super) enum Message {
     Received(Box<NodeSoftState>, Reply<()>),
 }
 
-pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
-    let (inbox, host) = (host.soft.inbox.clone(), Arc::clone(host));
+pub(crate) fn spec(cluster: &Arc<Cluster>) -> ChildSpec {
+    let (inbox, cluster) = (cluster.soft.inbox.clone(), Arc::clone(cluster));
     ChildSpec::actor_with_inbox("soft-state", &inbox, move |cx| {
-        cx.watch(host.membership.watch(), || Message::ClusterChanged);
-        cx.watch(host.control.watch_state(), || Message::ClusterChanged);
-        cx.watch(host.soft.measured.subscribe(), || Message::Measured);
+        cx.watch(cluster.membership.watch(), || Message::ClusterChanged);
+        cx.watch(cluster.control.watch_state(), || Message::ClusterChanged);
+        cx.watch(cluster.soft.measured.subscribe(), || Message::Measured);
         cx.notify(Message::ClusterChanged);
         SoftStateActor {
-            host: Arc::clone(&host),
+            cluster: Arc::clone(&cluster),
             encoder: Arc::default(),
             pushers: BTreeMap::new(),
             next_batch: cx.timer(|| Message::BatchDue),
@@ -52,7 +52,7 @@ pub(crate) fn spec(host: &Arc<Host>) -> ChildSpec {
 }
 
 struct SoftStateActor {
-    host: Arc<Host>,
+    cluster: Arc<Cluster>,
     encoder: Arc<Encoder>,
     /// A task for each active peer.
     pushers: BTreeMap<(NodeId, Incarnation), AbortHandle>,
@@ -73,7 +73,7 @@ impl Actor for SoftStateActor {
             }
             Message::BatchDue => {
                 self.last_batch = Instant::now();
-                self.host.soft.mine.send_modify(|mine| mine.version += 1);
+                self.cluster.soft.mine.send_modify(|mine| mine.version += 1);
             }
             Message::Received(state, reply) => {
                 self.record(*state);
@@ -86,8 +86,8 @@ impl Actor for SoftStateActor {
 
 impl SoftStateActor {
     fn follow_cluster(&mut self, cx: &Context<Message>) {
-        let (host, format) = (&self.host, self.host.control.state().format);
-        let view = host.membership.view();
+        let (cluster, format) = (&self.cluster, self.cluster.control.state().format);
+        let view = cluster.membership.view();
         let reformatted = self.encoder.format != format;
         self.pushers.retain(|(node, incarnation), pusher| {
             let member = view.members.get(node).filter(|member| member.state.is_active());
@@ -100,15 +100,16 @@ impl SoftStateActor {
         if reformatted {
             self.encoder = Arc::new(Encoder { format, latest: Mutex::default() });
             // Peers ignore a version that they already have.
-            host.soft.mine.send_modify(|mine| mine.version += 1);
+            cluster.soft.mine.send_modify(|mine| mine.version += 1);
         }
-        for peer in view.active().filter(|member| member.node != host.id) {
+        for peer in view.active().filter(|member| member.node != cluster.id) {
             let encoder = Arc::clone(&self.encoder);
-            let start = || cx.spawn(push(Arc::clone(host), peer.node, peer.incarnation, encoder));
+            let start =
+                || cx.spawn(push(Arc::clone(cluster), peer.node, peer.incarnation, encoder));
             self.pushers.entry((peer.node, peer.incarnation)).or_insert_with(start);
         }
-        lock(&host.soft.receivers).retain(|peer, _| self.pushers.contains_key(peer));
-        host.soft.others.send_if_modified(|others| {
+        lock(&cluster.soft.receivers).retain(|peer, _| self.pushers.contains_key(peer));
+        cluster.soft.others.send_if_modified(|others| {
             let forgotten = others.keys().any(|node| !view.members.contains_key(node));
             if forgotten {
                 Arc::make_mut(others).retain(|node, _| view.members.contains_key(node));
@@ -118,7 +119,7 @@ impl SoftStateActor {
     }
 
     fn record(&self, state: NodeSoftState) {
-        self.host.soft.others.send_if_modified(|others| {
+        self.cluster.soft.others.send_if_modified(|others| {
             let age = |state: &NodeSoftState| (state.incarnation, state.version);
             let newer = others.get(&state.node).is_none_or(|known| age(known) < age(&state));
             if newer {
@@ -150,14 +151,14 @@ impl Encoder {
 }
 
 async fn send(
-    host: &Host,
+    cluster: &Cluster,
     peer: NodeId,
     format: u32,
     base: &Encoded,
     state: &Encoded,
 ) -> Result<(), CallError> {
     let call =
-        |service, body: Bytes| host.mesh.call(peer, Lane::Control, service, body, PUSH_DEADLINE);
+        |service, body: Bytes| cluster.mesh.call(peer, Lane::Control, service, body, PUSH_DEADLINE);
     if format < patch::FORMAT {
         return call(service::SOFT_STATE, state.bytes.clone()).await.map(drop);
     }
@@ -168,15 +169,20 @@ async fn send(
 }
 
 /// Pushes each new version to a peer until it is acknowledged.
-async fn push(host: Arc<Host>, peer: NodeId, incarnation: Incarnation, encoder: Arc<Encoder>) {
-    let mut mine = host.soft.watch_mine();
+async fn push(
+    cluster: Arc<Cluster>,
+    peer: NodeId,
+    incarnation: Incarnation,
+    encoder: Arc<Encoder>,
+) {
+    let mut mine = cluster.soft.watch_mine();
     let mut base: Arc<Encoded> = Arc::default();
     loop {
         let current = mine.borrow_and_update().clone();
         let state = encoder.encode(&current);
-        match send(&host, peer, encoder.format, &base, &state).await {
+        match send(&cluster, peer, encoder.format, &base, &state).await {
             Ok(()) => {
-                host.soft.acknowledged.send_modify(|acknowledged| {
+                cluster.soft.acknowledged.send_modify(|acknowledged| {
                     acknowledged.insert(peer, (incarnation, state.version));
                 });
                 base = state;

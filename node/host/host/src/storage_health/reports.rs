@@ -8,7 +8,7 @@ use rung_api::{Finding, Severity};
 use super::DIVERGED;
 use super::latency::Symptom;
 use crate::data_dir::DataDir;
-use crate::doctor::finding;
+use crate::findings::finding;
 
 const CHECK: &str = "storage";
 

@@ -8,15 +8,15 @@ use rand::seq::IteratorRandom;
 use rung_control_plane::State;
 use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::{Code, Failure, Incarnation};
-use rung_transport::identify_seed;
+use rung_transport::{NodeIdentity, identify_seed};
 use rung_wal::Wal;
 
 use super::history::History;
 use super::{CALL_TIMEOUT, Notice, notify};
 use crate::addresses::Addresses;
-use crate::bootstrap::Beginning;
 use crate::data_dir::DataDir;
 use crate::protocol::Contact;
+use crate::settings::Settings;
 
 /// Keeps a clone from taking over while the original restarts.
 const CLONE_MARKER: &str = "clone";
@@ -27,21 +27,22 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Refuses a clone. Returns the node's last incarnation as a peer knows it, if one responds: a
 /// reverted directory has forgotten later starts.
 pub(crate) async fn check(
-    beginning: &Beginning,
+    identity: &NodeIdentity,
+    settings: &Settings,
     data: &DataDir,
     wal: &Wal,
     state: &State,
 ) -> Result<Option<Incarnation>, Failure> {
-    let (me, ca) = (beginning.node, beginning.identity.ca_hash());
+    let (me, ca) = (identity.peer().node, identity.ca_hash());
     let peers = state.nodes.values().filter(|it| it.id != me && state.format >= FORMAT);
     let ask = |peer| notify::<Contact>(peer, ca, Notice::Starting(me));
     let peers = peers.map(|it| it.mesh).sample(&mut rand::rng(), MAX_PEERS);
     let mut replies =
         FuturesUnordered::from_iter(peers.into_iter().map(ask)).filter_map(std::future::ready);
-    let timeout = PEER_TIMEOUT + beginning.settings.timing().round_trip() * 2;
+    let timeout = PEER_TIMEOUT + settings.timing().round_trip() * 2;
     let known = tokio::time::timeout(timeout, replies.next()).await.ok().flatten();
 
-    let own = Addresses::of(&beginning.settings).mesh;
+    let own = Addresses::of(settings).mesh;
     let last = known.as_ref().map(|it| it.mesh).or(state.nodes.get(&me).map(|it| it.mesh));
     // A clone that listens on all interfaces may still advertise the original's address.
     let is_local = std::net::UdpSocket::bind((own.ip(), 0)).is_ok();
@@ -55,7 +56,7 @@ pub(crate) async fn check(
     let Ok(original) = std::fs::read_to_string(&marker) else {
         return Ok(known.map(|it| it.incarnation));
     };
-    let name = &beginning.settings.name;
+    let name = &settings.name;
     Err(Failure::new(Code::IdentityRefused, format!("this data directory is a clone of {name}"))
         .because(format!("the original has responded at {original}"))
         .next(format!(

@@ -14,7 +14,8 @@ use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::Role;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
-use crate::host::{Host, OUTDATED};
+use crate::control::OUTDATED;
+use crate::host::Host;
 use crate::storage_health::DIVERGED;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

@@ -8,8 +8,9 @@ use rung_proto::{Failure, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::spawn_blocking;
 
+use crate::bootstrap::{CONTACTS_FILE, stored_contacts};
 use crate::follow::STATE_FILE;
-use crate::host::{CONTACTS_FILE, Host, stored_contacts};
+use crate::host::Host;
 use crate::protocol::Contact;
 
 /// Changes are written together, this long after the first.

@@ -21,7 +21,7 @@ use rung_admin::{Answer, RoleRequest};
 use rung_api::{Finding, Severity};
 use rung_control_plane::{State, View};
 use rung_host::MEMCACHED_PORT;
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_CACHE, service};
 use rung_host::{Host, NodeRole, Port, PortSpec};

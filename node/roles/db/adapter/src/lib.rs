@@ -29,7 +29,7 @@ use rung_api::{Finding, Severity, Status};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_db::Server;
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL, service};
 use rung_host::{Host, NodeRole, Port, open_files};

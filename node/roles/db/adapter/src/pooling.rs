@@ -11,7 +11,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::Server;
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 use rung_host::limits::Usage;
 
 pub use self::actor::spec;

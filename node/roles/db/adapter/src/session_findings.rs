@@ -6,7 +6,7 @@
 use rung_api::{Finding, Severity, SlowStatement, SqlSession};
 use rung_control_plane::state::StoreKind;
 use rung_host::clock::now_ms;
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 
 use crate::{DbRole, top};
 

@@ -7,7 +7,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_host::clock::now_ms;
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 
 use crate::FILE_STORE_SINCE;
 use crate::findings::CHECK;

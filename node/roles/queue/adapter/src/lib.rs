@@ -20,7 +20,7 @@ use rung_amqp::Server;
 use rung_api::{Finding, Severity};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 use rung_host::limits::{Usage, store_usage};
 use rung_host::protocol::STREAM_QUEUE;
 use rung_host::{Host, NodeRole, Port, PortSpec};

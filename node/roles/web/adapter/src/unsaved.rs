@@ -12,7 +12,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
 use rung_host::Host;
-use rung_host::doctor::finding;
+use rung_host::findings::finding;
 use rung_host::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};
