@@ -6,8 +6,8 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rung_host::listening::{self, AddressError, Interfaces, Kernel};
-use rung_host::settings::Settings;
+use rung_host::machine::listening::{self, AddressError, Interfaces, Kernel};
+use rung_host::machine::settings::Settings;
 use rung_proto::Failure;
 use tokio::time::{Instant, sleep};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rung_cgroups::{Cgroups, Guard};
 use rung_host::Host;
-use rung_host::limits::usable_memory;
+use rung_host::machine::limits::usable_memory;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 /// Sets the budget and returns its actor. Call it before the node starts any process.

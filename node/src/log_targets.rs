@@ -1,6 +1,6 @@
 //! The crates and modules whose events `ctl logs ROLE` shows.
 
-use rung_host::role_log::LogTargets;
+use rung_assembly::node::role_log::LogTargets;
 use rung_proto::Role;
 
 pub const ROLES: &[LogTargets] = &[
@@ -29,9 +29,10 @@ pub const ROLES: &[LogTargets] = &[
 const CONTROL: &[&str] = &[
     "rung_consensus",
     "rung_control_plane",
-    "rung_host::control",
-    "rung_host::control_machine",
-    "rung_host::follow",
+    "rung_host::cluster::control",
+    "rung_host::cluster::control_machine",
+    "rung_host::cluster::follow",
     "rung_host::leader",
-    "rung_host::leader_requests",
+    "rung_assembly::admin::control_recovery",
+    "rung_assembly::run::tasks::control_replica",
 ];

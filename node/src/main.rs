@@ -19,11 +19,14 @@ use std::time::Duration;
 
 use clap::Parser;
 use rung_admin::{AdminConfig, AdminServer, StartError};
+use rung_assembly::node::role_log::{self, RoleLog};
+use rung_assembly::node::traces;
+use rung_assembly::{Node, NodeBackend, RoleActors};
 use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
-use rung_host::data_dir::DataDir;
-use rung_host::role_log::{self, RoleLog};
-use rung_host::{Host, Node, NodeBackend, NodeRole, RoleActors, Subsystem, open_files, traces};
+use rung_host::machine::data_dir::DataDir;
+use rung_host::machine::open_files;
+use rung_host::{Host, NodeRole, Subsystem};
 use rung_launcher::{BuildInfo, PROBE_ARGUMENT, Process};
 use rung_lb_role::LbRole;
 use rung_proto::{Code, Failure};
@@ -202,7 +205,7 @@ async fn serve(
     let backend = Arc::new(NodeBackend::new(node.clone()));
     let mut admin = AdminServer::start(config, backend).await.map_err(admin_failure)?;
     if let Some(address) = host.settings.admin {
-        let access = rung_host::RemoteAccess::start(host);
+        let access = rung_assembly::RemoteAccess::start(host);
         admin
             .listen_remote(rung_admin::RemoteConfig::new(address), access)
             .map_err(admin_failure)?;
@@ -269,7 +272,7 @@ async fn start(
         }
     }
     addresses::resolve(&mut start.settings, previous.as_ref()).await?;
-    let (host, opening) = rung_host::start_host(&start, data).await?;
+    let (host, opening) = rung_assembly::start_host(&start, data).await?;
     let budget = budget::start(&host);
     let heap = heap::spec(&host);
     let upgrades = Upgrades::open(&host, process.clone()).await;

@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use clap::Parser;
 use rung_admin::MetricsPort;
-use rung_host::data_dir::DataDir;
-use rung_host::settings::{self, Ports, Settings, check_name, parse_pins};
-use rung_host::{Start, timing};
+use rung_assembly::Start;
+use rung_host::machine::data_dir::DataDir;
+use rung_host::machine::settings::{self, Ports, Settings, check_name, parse_pins};
+use rung_host::machine::timing;
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use rung_host::data_dir::DataDir;
+use rung_host::machine::data_dir::DataDir;
 
 /// Twice what a segment of the log takes: a start writes its last one anew.
 const RESERVE: u64 = 128 << 20;

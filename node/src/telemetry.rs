@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rung_admin::Backend;
 use rung_admin::prometheus::counter;
 use rung_api::{Finding, Operation, OperationState, Severity};
+use rung_assembly::{Node, NodeBackend};
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
-use rung_host::role::endless;
-use rung_host::{Host, Node, NodeBackend, Subsystem};
+use rung_host::handle::role::endless;
+use rung_host::{Host, Subsystem, finding};
 use rung_lb::{RequestSpan, Tracer};
 use rung_otlp::{Config, Exporter, Sampler, Span, SpanKind, SpanName, Value};
 use rung_runtime::{ChildSpec, Shutdown, TaskResult};
@@ -169,7 +169,8 @@ async fn export_metrics(
 
 /// Records a span for each operation that finishes while this node is the leader.
 async fn trace_operations(exporter: &Exporter, host: Arc<Host>) -> TaskResult {
-    let (mut changes, started_ms) = (host.control.watch_state(), rung_host::clock::now_ms());
+    let (mut changes, started_ms) =
+        (host.control.watch_state(), rung_host::machine::clock::now_ms());
     let mut seen = BTreeSet::new();
     while changes.changed().await.is_ok() {
         let state = host.control.state();

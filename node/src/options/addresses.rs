@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use rung_host::settings::Settings;
+use rung_host::machine::settings::Settings;
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 

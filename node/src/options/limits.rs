@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use rung_host::limits::LimitSettings;
-use rung_host::settings::parse_size;
+use rung_host::machine::limits::LimitSettings;
+use rung_host::machine::settings::parse_size;
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 use toml::Value;

@@ -7,7 +7,7 @@ use rung_api::soft::NodeSoftState;
 use rung_api::soft::patch::{Patch, Receiver};
 use rung_api::{ChangeRequest, TokenRequest};
 use rung_control_plane::{Proposal, State};
-use rung_host::protocol::{
+use rung_host::cluster::protocol::{
     ControlGroupRequest, EnvRequest, FetchBundle, FollowFrame, JoinRequest, LeaderAnswer,
     LeaderReply, LeaderRequest, Welcome,
 };

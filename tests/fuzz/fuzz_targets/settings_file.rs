@@ -10,5 +10,5 @@ mod options;
 
 fuzz_target!(|text: &str| {
     let _ = options::parse_settings(text);
-    let _ = rung_host::settings::parse_pins(text);
+    let _ = rung_host::machine::settings::parse_pins(text);
 });

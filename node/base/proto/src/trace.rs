@@ -2,7 +2,7 @@
 //! ([W3C Trace Context](https://www.w3.org/TR/trace-context/)).
 //!
 //! A tier that does something for a request that is traced says so in an event of `tracing`
-//! with the target [`TARGET`]. Its node keeps these, see `rung_host::traces`. The id travels
+//! with the target [`TARGET`]. Its node keeps these, see `rung_assembly::node::traces`. The id travels
 //! as each protocol can carry it: in a header of HTTP, in a comment of SQL, among the headers
 //! of a job.
 

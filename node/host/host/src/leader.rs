@@ -4,6 +4,9 @@
 //! leads: the proposal of a deposed leader is not committed, and only commits have an effect.
 
 mod primaries;
+pub mod request_actors;
+pub mod requests;
+pub mod scaling;
 mod voters;
 
 use std::sync::Arc;
@@ -18,9 +21,9 @@ use rung_proto::Code;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use self::primaries::PrimaryEvents;
-use crate::control::{Control, ProposeFailure};
-use crate::doctor::clocks;
-use crate::observe::{self, Cluster};
+use crate::cluster::clocks;
+use crate::cluster::control::{Control, ProposeFailure};
+use crate::cluster::observe::{self, Cluster};
 
 /// The longest time between two passes. Time budgets expire without any change of state.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -29,7 +32,7 @@ const QUIET_INTERVAL_MS: u64 = 3000;
 /// Changes come in bursts; one pass serves them all.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 
-pub(crate) fn spec(cluster: &Arc<Cluster>) -> ChildSpec {
+pub fn spec(cluster: &Arc<Cluster>) -> ChildSpec {
     let cluster = Arc::clone(cluster);
     ChildSpec::actor("leader", move |cx| {
         cx.watch(cluster.control.watch_state(), || Message::Changed);
@@ -187,7 +190,7 @@ impl Leader {
 }
 
 /// Proposes a change that the next pass computes again if it is not committed.
-pub(crate) async fn propose(control: &Control, command: Command, if_index: Option<u64>) {
+pub async fn propose(control: &Control, command: Command, if_index: Option<u64>) {
     match control.propose(command, "", if_index).await {
         Ok(_) | Err(ProposeFailure::NotLeader(_)) => {}
         Err(ProposeFailure::Refused(failure)) if failure.code == Code::IndexChanged => {}

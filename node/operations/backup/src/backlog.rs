@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Digest, Failure};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
@@ -100,7 +100,7 @@ impl Recorder {
         let taken_ms = now_ms();
         let (state, secrets) = self.backups.host.leader_requests.export().await?;
         let catalog = Catalog::of(&state, secrets);
-        let bytes = rung_host::role::json(&catalog)?;
+        let bytes = rung_host::handle::role::json(&catalog)?;
         if self.newest.as_ref() != Some(&bytes) {
             self.newest = Some(bytes.clone());
             let (digests, references) = (catalog.digests(), retention::references(&catalog));

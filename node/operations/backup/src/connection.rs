@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rung_api::BackupTarget;
 use rung_control_plane::state::BackupRecord;
-use rung_host::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};

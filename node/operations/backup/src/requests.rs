@@ -5,8 +5,8 @@ use rung_admin::{RoleRequest, Verb};
 use rung_api::{BackupClaim, BackupSetup, BackupStatus};
 use rung_control_plane::decisions::formats;
 use rung_control_plane::plans::no_backups;
-use rung_host::clock::now_ms;
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, Role};
 use rung_repository::Repository;
 

@@ -17,7 +17,7 @@ use rung_api::{AppRestoreRequest, ChangeAnswer};
 use rung_control_plane::plans::no_backups;
 use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_host::Host;
-use rung_host::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::ChildSpec;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rung_control_plane::state::DatabaseRecord;
 use rung_control_plane::state::command::BackupCommand;
 use rung_control_plane::{Command, State};
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::Failure;
 use rung_repository::Repository;
 use tokio::sync::watch;

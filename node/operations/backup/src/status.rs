@@ -6,7 +6,7 @@ use std::time::Duration;
 use rung_admin::prometheus::gauge;
 use rung_api::{AppBackup, BackupProgress, BackupStatus, Finding, Severity, TrialRestore};
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 
 use crate::trial::WEEK_MS;
 

@@ -9,7 +9,7 @@ use rung_control_plane::queries::restore::is_damage;
 use rung_control_plane::state::command::BackupCommand;
 use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_control_plane::state::{BackupRecord, DatabaseRecord, StoreKind};
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, NodeId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;

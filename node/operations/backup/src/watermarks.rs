@@ -59,7 +59,7 @@ pub(crate) async fn upload(
         }
     }
     if state.format >= PARTIAL_FORMAT && current != *uploaded {
-        repository.put(NAME, rung_host::role::json(&current)?).await?;
+        repository.put(NAME, rung_host::handle::role::json(&current)?).await?;
         *uploaded = current;
     }
     Ok(())

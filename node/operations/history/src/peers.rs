@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rung_api::{History, HistoryQuery};
 use rung_host::Host;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_series::{SegmentSummary, Want};
 use rung_transport::{CallRefusal, IncomingCall, Lane};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rung_api::{Finding, History, HistoryQuery, Incident, Severity, Traffic};
 use rung_control_plane::queries::capacity;
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_series::{Cluster, Store, is_error_rate_high};
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use rung_admin::Backend;
 use rung_control_plane::queries::failovers::Failovers;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{Sampler, until_next_sample};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::Role;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{SETTLE_MS, Store, until_next_sample};

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Failure, NodeId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{SETTLE_MS, SegmentSummary, Store, until_next_sample};

@@ -108,7 +108,7 @@ pub async fn back_up(
         None => {
             let dir = storage.private_dir(BACKUPS).await?;
             let position = shard.position();
-            let now_ms = rung_host::clock::now_ms();
+            let now_ms = rung_host::machine::clock::now_ms();
             dir.join(format!("{database}-{}-{}-{now_ms}.db", position.epoch, position.sequence))
         }
     };

@@ -6,7 +6,7 @@ use rung_control_plane::queries::databases::recovery;
 use rung_control_plane::queries::lifecycle::lost_members;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 
 use crate::status;
 

@@ -46,7 +46,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rung_backup::Backups;
 use rung_host::Host;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, encoding};
 use rung_runtime::{ChildSpec, service as handler};
 use rung_transport::{CallRefusal, IncomingCall};

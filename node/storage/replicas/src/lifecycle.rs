@@ -276,7 +276,7 @@ impl Storage {
         let name = format!("db/{}/{}", record.final_name(), record.shard);
         let mut group = GroupConfig::new(record.group, name);
         (group.heartbeat, group.election) = (timing.heartbeat(), timing.election());
-        group.commit_delay = Some(rung_host::timing::COMMIT_DELAY);
+        group.commit_delay = Some(rung_host::machine::timing::COMMIT_DELAY);
         group.max_payload = rung_consensus::MAX_PAYLOAD;
         let dir = self.dir(record.group).join("files");
         let mut config = ShardConfig::new(dir, group, self.host.id);

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use rung_backup::Target;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_pages::PagesError;
 use rung_pages::archive::ArchiveError;
 use rung_proto::{Code, Failure};

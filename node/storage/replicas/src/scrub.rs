@@ -11,7 +11,7 @@ mod service;
 
 use std::time::Duration;
 
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::GroupId;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, TaskResult, Timer};
 use rung_shard::{CopyState, Shard};

@@ -9,7 +9,7 @@ use rung_control_plane::queries::databases::{Blobs, copies, is_to_vote};
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::state::operation::VOTE_FORMAT;
 use rung_control_plane::{State, View};
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::soft_state::Urgency;
 use rung_proto::{GroupId, NodeId};
 use rung_shard::{CopyState as ShardState, Stop};
 use tokio::time::Instant;

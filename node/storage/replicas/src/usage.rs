@@ -9,7 +9,7 @@ use rung_api::soft::{CopyKind, CopyStatus, ReplicaUse};
 use rung_control_plane::state::staging::staged_name;
 use rung_control_plane::state::{Scheduling, StoreKind};
 use rung_control_plane::{State, View};
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::soft_state::Urgency;
 use rung_proto::GroupId;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use rung_shard::{Cancel, ReadLevel};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rung_control_plane::queries::failovers::{Failover, Failovers};
 use rung_control_plane::{Command, State};
 
-use crate::observe::Cluster;
+use crate::cluster::observe::Cluster;
 
 const EVENT: &str = "new-primary";
 /// Limits the work of followers, whose soft state can change continuously.

@@ -8,8 +8,8 @@ use rung_proto::NodeId;
 use rung_transport::CallError;
 use tokio::time::timeout;
 
-use crate::control::Control;
-use crate::protocol::ControlGroupRequest;
+use crate::cluster::control::Control;
+use crate::cluster::protocol::ControlGroupRequest;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use rung_alerts::{Notification, Outbox, SEND_TIMEOUT, SendError, accepts_groups,
 use rung_api::Delivered;
 use rung_control_plane::State;
 use rung_control_plane::state::command::AlertCommand;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::time::sleep;
 use tracing::Instrument;

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rung_api::AlertEndpoint;
 use rung_control_plane::State;
 use rung_host::Host;
-use rung_host::protocol::{AlertEndpoints, LeaderAnswer, LeaderRequest};
+use rung_host::cluster::protocol::{AlertEndpoints, LeaderAnswer, LeaderRequest};
 
 #[derive(Default)]
 pub(crate) struct Endpoints(Mutex<AlertEndpoints>);

@@ -8,7 +8,7 @@ use rung_alerts::{Evaluator, Inputs, apps_to_examine, errors_query, has_quorum, 
 use rung_api::{AlertRule, History};
 use rung_control_plane::state::AlertSettings;
 use rung_control_plane::{Command, State};
-use rung_host::control::ProposeFailure;
+use rung_host::cluster::control::ProposeFailure;
 use rung_proto::Failure;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 

@@ -18,7 +18,7 @@ use rung_api::Finding;
 use rung_control_plane::state::command::AlertCommand;
 use rung_control_plane::{State, View};
 use rung_history::Recorder;
-use rung_host::protocol::LeaderRequest;
+use rung_host::cluster::protocol::LeaderRequest;
 use rung_host::{Host, Subsystem};
 use rung_outbound::Environment;
 use rung_proto::Failure;

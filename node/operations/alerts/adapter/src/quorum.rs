@@ -70,7 +70,7 @@ impl Actor for Quorum {
                     self.outboxes.entry(receiver).or_default().failed(
                         error.as_ref(),
                         Instant::now(),
-                        rung_host::clock::now_ms(),
+                        rung_host::machine::clock::now_ms(),
                     );
                 }
             }

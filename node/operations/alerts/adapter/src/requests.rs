@@ -8,8 +8,8 @@ use rung_admin::{RoleRequest, Verb};
 use rung_alerts::{Notification, SendError, has_quorum, send};
 use rung_api::ReceiverTest;
 use rung_control_plane::State;
-use rung_host::clock::now_ms;
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, Role};
 use tokio::time::timeout;
 

@@ -10,7 +10,7 @@ use rung_bundle::archive::{Item, visit_with_attributes};
 use rung_bundle::writer::Writer;
 use rung_bundle::{ArchiveError, Limits, layer};
 use rung_control_plane::state::restore::Restore;
-use rung_host::data_dir::disk_failure;
+use rung_host::machine::data_dir::disk_failure;
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::Repository;
 use tokio::task::spawn_blocking;

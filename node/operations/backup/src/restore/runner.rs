@@ -6,7 +6,7 @@ use std::time::Duration;
 use rung_api::soft::RestoreStatus;
 use rung_control_plane::state::restore::RestoreTask;
 use rung_control_plane::state::words::utc;
-use rung_host::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::{Code, Failure, OperationId};
 use rung_repository::Repository;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};

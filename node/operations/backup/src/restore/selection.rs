@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use rung_control_plane::queries::restore::is_damage;
 use rung_control_plane::state::restore::{BackedUpStore, Restore};
 use rung_control_plane::state::words::utc;
-use rung_host::clock::now_ms;
-use rung_host::protocol::{RestoreRequest, SecretVariables};
+use rung_host::cluster::protocol::{RestoreRequest, SecretVariables};
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::Repository;
 

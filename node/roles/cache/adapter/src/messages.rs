@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use rung_host::Host;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, encoding};
 use rung_resp::{Scope, Tell};
 use rung_runtime::ServiceHandler;

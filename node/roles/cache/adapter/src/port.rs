@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use rung_api::soft::CacheStatus;
 use rung_control_plane::state::AppRecord;
-use rung_host::limits::NodeLimits;
-use rung_host::protocol::STREAM_CACHE;
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::protocol::STREAM_CACHE;
+use rung_host::cluster::soft_state::Urgency;
+use rung_host::machine::limits::NodeLimits;
 use rung_proto::Role;
 use rung_resp::{AppFigures, Limits, Server, ServerConfig, ServerError};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};

@@ -10,7 +10,7 @@ use rung_api::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,
 };
 use rung_control_plane::{State, View};
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
 use rung_resp::{Answer, Server, TopKey, slot};
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{CdnAsset, CdnNode, CdnOrder, CdnStored, CdnWanted};
 use rung_cdn::Asset;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::service as handler;
 use rung_transport::{CallRefusal, IncomingCall, Lane};

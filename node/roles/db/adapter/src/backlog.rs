@@ -7,7 +7,7 @@ use futures_util::TryStreamExt;
 use rung_api::backlog::{Backlog, Sample};
 use rung_api::soft::QueueStatus;
 use rung_control_plane::state::StoreKind;
-use rung_host::backlogs::{self, Meter};
+use rung_host::handle::backlogs::{self, Meter};
 use rung_runtime::{ChildSpec, Task};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_api::soft::{CopyKind, CopyState};
 use rung_api::{BackupDone, RestoreReport};
-use rung_host::data_dir::disk_failure;
-use rung_host::protocol::STREAM_DUMP;
+use rung_host::cluster::protocol::STREAM_DUMP;
+use rung_host::machine::data_dir::disk_failure;
 use rung_postgres_replicas::backup as postgres;
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_runtime::TaskSet;
@@ -72,7 +72,7 @@ pub async fn back_up(
     let path = match path {
         Some(path) => path,
         None => {
-            let now_ms = rung_host::clock::now_ms();
+            let now_ms = rung_host::machine::clock::now_ms();
             let stem = format!("{database}-{}-{now_ms}", done.position).replace(['.', '/'], "-");
             let extension = if is_server(role, database) { "dump" } else { "db" };
             let host = Arc::clone(&role.host);

@@ -11,8 +11,8 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::Server;
-use rung_host::findings::finding;
-use rung_host::limits::Usage;
+use rung_host::finding;
+use rung_host::machine::limits::Usage;
 
 pub use self::actor::spec;
 use self::budget::Budget;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_db::{Engines, Limits, ScramVerifier, Server, ServerConfig, ServerError, UserRecord};
-use rung_host::limits::NodeLimits;
-use rung_host::open_files;
-use rung_host::protocol::{STREAM_POSTGRES, STREAM_SQL};
+use rung_host::cluster::protocol::{STREAM_POSTGRES, STREAM_SQL};
+use rung_host::machine::limits::NodeLimits;
+use rung_host::machine::open_files;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 
 use crate::DbRole;

@@ -12,7 +12,7 @@ use rung_control_plane::View;
 use rung_control_plane::queries::databases::staging::has_previous_replicas;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_db::{Kept, Server, ShardKeeper};
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::soft_state::Urgency;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use rung_sql::sharding::SlotSet;
 use rung_sql::{SqlError, SqlState};

@@ -10,7 +10,7 @@ use rung_api::{
 };
 use rung_control_plane::queries::databases::postgres;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
 use rung_postgres_replicas::{archives, citus, migrate, settings};
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;

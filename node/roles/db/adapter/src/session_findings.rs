@@ -5,8 +5,8 @@
 
 use rung_api::{Finding, Severity, SlowStatement, SqlSession};
 use rung_control_plane::state::StoreKind;
-use rung_host::clock::now_ms;
-use rung_host::findings::finding;
+use rung_host::finding;
+use rung_host::machine::clock::now_ms;
 
 use crate::{DbRole, top};
 

@@ -4,7 +4,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::queries::databases::shards_told;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_sql::sharding::{SLOTS, SlotSet};
 
 /// A shard is uneven from this multiple of the other shards' mean size.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{SqlSession, TerminateRequest};
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_postgres_replicas::statements;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};

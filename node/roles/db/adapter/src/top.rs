@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use rung_api::{DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop};
 use rung_control_plane::state::DatabaseRecord;
 use rung_db::Server;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_postgres_replicas::statements;
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;

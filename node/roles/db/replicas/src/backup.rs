@@ -72,7 +72,7 @@ pub async fn back_up(
     let (host, database, position) =
         (replicas.host.clone(), database.to_owned(), position(&member));
     on_own_thread(async move {
-        let now_ms = rung_host::clock::now_ms();
+        let now_ms = rung_host::machine::clock::now_ms();
         let name = format!("{database}-{position}-{now_ms}").replace(['.', '/'], "-") + ".dump";
         let path = match path {
             Some(path) => path,

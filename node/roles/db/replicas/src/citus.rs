@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use rung_api::{HotShardKeys, KeyPlace, KeyRequest, ShardAdvice, ShardInfo, Shards};
 use rung_control_plane::state::DatabaseRecord;
-use rung_host::protocol::STREAM_POSTGRES;
+use rung_host::cluster::protocol::STREAM_POSTGRES;
 use rung_postgres::citus::{Login, Placements, Route, Schema, Session};
 use rung_postgres::{Connection, ServerSocket, connect_as_app};
 use rung_postgres_proxy::{PostgresPlace, PostgresPlaces, shard_header};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rung_backup::UPLOAD_INTERVAL;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_postgres::{Cut, Home, OffsiteError, PositionProbe, Problem, ShardPoint, UploadStatus};
 use rung_proto::{GroupId, encoding};
 use rung_repository::Repository;

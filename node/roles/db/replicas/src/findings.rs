@@ -5,7 +5,7 @@ use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::DatabaseRecord;
 use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_proto::Role;
 
 use crate::databases;

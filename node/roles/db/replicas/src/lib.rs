@@ -39,7 +39,7 @@ use rung_control_plane::State;
 use rung_control_plane::state::database_upgrades::MOVE_PREFIX;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord, StoreKind};
 use rung_host::Host;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_postgres::{Acceptance, Home};
 use rung_postgres_proxy::PostgresPlaces;
 use rung_proto::{Failure, GroupId};

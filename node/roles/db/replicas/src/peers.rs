@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_host::Host;
-use rung_host::protocol::{STREAM_POSTGRES, service};
+use rung_host::cluster::protocol::{STREAM_POSTGRES, service};
 use rung_postgres::{Answer, Cluster, Connection, Entry, Group, Problem, Question, RequestError};
 use rung_postgres_proxy::server_header;
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};

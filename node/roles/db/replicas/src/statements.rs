@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{PostgresStatement, SqlSession};
 use rung_db_wire::statistics::normal_form;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_postgres::{Home, top_statements};
 use rung_proto::{NodeId, encoding};
 use rung_transport::Lane;

@@ -7,7 +7,7 @@ use rung_api::{Finding, GeoDatabase, GeoRouting, Severity};
 use rung_bundle::archive::{Item, visit};
 use rung_bundle::{ArchiveError, Store, StoreError};
 use rung_geo::{GeoMap, TableError};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_proto::Digest;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::{JoinError, spawn_blocking};

@@ -21,7 +21,7 @@ use rung_admin::{Answer, RoleRequest, Verb};
 use rung_api::Finding;
 use rung_control_plane::{State, View};
 use rung_dns::{DnsConfig, DnsServer};
-use rung_host::role::json;
+use rung_host::handle::role::json;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::Role;
 use rung_runtime::ChildSpec;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rung_api::{NameAnswer, TraceStep};
 use rung_dns::look_up;
 use rung_host::Host;
-use rung_host::clock::now_us;
+use rung_host::machine::clock::now_us;
 use rung_membership::MemberState;
 use rung_proto::{Code, Failure, Role};
 use tokio::time::timeout;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_dns::{Notification, NotifyError, TransferKey, Transfers};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_proto::NodeId;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::time::Instant;

@@ -4,7 +4,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::is_public;
 use rung_control_plane::state::name_servers;
-use rung_host::findings::finding;
+use rung_host::finding;
 
 use crate::zones;
 

@@ -6,7 +6,7 @@ use rung_api::{DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::hosts;
 use rung_dns::{Existing, diff, read_record, readable, write_zone_file};
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
 
 use crate::zones;

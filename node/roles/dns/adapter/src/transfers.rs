@@ -9,7 +9,7 @@ use rung_api::TsigSecret;
 use rung_control_plane::State;
 use rung_control_plane::state::SecondaryRecord;
 use rung_dns::{NameServer, TransferKey, Transfers, Zone, Zones};
-use rung_host::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::NodeId;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 

@@ -10,7 +10,7 @@ use rung_api::soft::BucketStatus;
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_files::BucketSettings;
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::soft_state::Urgency;
 use rung_proto::GroupId;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer, until_tick};
 use rung_shard::{Directory, Shard};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
-use rung_host::data_dir::disk_failure;
+use rung_host::machine::data_dir::disk_failure;
 use rung_proto::{Failure, GroupId};
 use rung_storage::blocking;
 use serde::{Deserialize, Serialize};

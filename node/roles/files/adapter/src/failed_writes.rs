@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use rung_api::soft::FailedWrite;
 use rung_api::{Finding, Severity};
 use rung_control_plane::{State, View};
-use rung_host::Host;
-use rung_host::clock::now_ms;
-use rung_host::findings::finding;
+use rung_host::machine::clock::now_ms;
+use rung_host::{Host, finding};
 
 use crate::FILE_STORE_SINCE;
 use crate::findings::CHECK;

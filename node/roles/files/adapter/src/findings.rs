@@ -3,7 +3,7 @@
 use rung_api::soft::BucketStatus;
 use rung_api::{BucketInfo, Finding, Severity};
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 
 pub const CHECK: &str = "files";
 const WARN_QUOTA_PERCENT: u64 = 90;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use rung_control_plane::State;
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
-use rung_host::limits::NodeLimits;
+use rung_host::machine::limits::NodeLimits;
 use rung_proto::Failure;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_s3::{BucketConfig, Limits, Server, ServerConfig, ServerError, Site};

@@ -6,7 +6,7 @@ use rung_api::soft::BucketStatus;
 use rung_api::{BucketAccess, BucketInfo};
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
 
 use crate::FilesRole;

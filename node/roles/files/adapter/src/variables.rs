@@ -2,8 +2,8 @@
 
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::{has_certificate, is_public};
-use rung_host::bindings::Process;
-use rung_host::settings::Settings;
+use rung_host::handle::bindings::Process;
+use rung_host::machine::settings::Settings;
 use rung_host::{HTTP_PORT, HTTPS_PORT};
 
 /// With `us-east-1`, boto3 would presign URLs with signature version 2.

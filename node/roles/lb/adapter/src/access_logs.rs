@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rung_api::LogSearch;
 use rung_host::Host;
-use rung_host::role::{LogFiles, LogFormat};
+use rung_host::handle::role::{LogFiles, LogFormat};
 use rung_lb::AccessLog;
 use rung_proto::Role;
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_host::Host;
-use rung_host::clock::now_ms;
-use rung_host::data_dir::DataDir;
+use rung_host::machine::clock::now_ms;
+use rung_host::machine::data_dir::DataDir;
 use rung_lb::{Balancer, Certificate, covers};
 use rustls_pki_types::PrivateKeyDer;
 

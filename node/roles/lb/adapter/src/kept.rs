@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use rung_control_plane::state::CertificateRecord;
 use rung_host::Host;
-use rung_host::data_dir::DataDir;
-use rung_host::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::machine::data_dir::DataDir;
 use rung_proto::{Code, Failure, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;

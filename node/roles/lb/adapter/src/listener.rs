@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_host::PORT_POLL_INTERVAL;
-use rung_host::clock::now_ms;
-use rung_host::settings::Settings;
+use rung_host::machine::clock::now_ms;
+use rung_host::machine::settings::Settings;
 use rung_lb::{Balancer, LbConfig, LbError};
 use rung_proto::Role;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};

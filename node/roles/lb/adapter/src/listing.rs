@@ -12,8 +12,8 @@ use rung_certificate::{CertificateError, KeyedChain};
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::{ManagedNames, shown};
 use rung_host::Host;
-use rung_host::clock::now_ms;
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, Role};
 
 use crate::certificates::{Pair, best_own, overrides_names, own_files};

@@ -15,7 +15,7 @@ use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::{Order, covers, due, merged_companions, trouble};
 use rung_control_plane::state::MAX_CERTIFICATES;
 use rung_host::Host;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::Failure;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::time::timeout;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rung_api::soft::{InstanceStatus, Shared};
 use rung_control_plane::State;
 use rung_host::Host;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_lb::Balancer;
 use rung_membership::{MemberState, MembershipView};
 use rung_proto::{NodeId, Role};

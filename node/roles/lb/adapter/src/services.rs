@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_lb::{AccessLog, Balancer, LbConfig, Limits, RoutingTable};
 use rung_proto::{NodeId, Role};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};

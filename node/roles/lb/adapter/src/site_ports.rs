@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_host::settings::Settings;
+use rung_host::machine::settings::Settings;
 use rung_host::{HTTP_PORT, HTTPS_PORT, Host, PortSpec};
 use rung_proto::Role;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};

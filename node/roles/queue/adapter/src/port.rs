@@ -8,8 +8,8 @@ use rung_amqp::{Limits, Server, ServerConfig, ServerError, UserRecord};
 use rung_api::soft::InstanceState;
 use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
-use rung_host::limits::NodeLimits;
-use rung_host::protocol::STREAM_QUEUE;
+use rung_host::cluster::protocol::STREAM_QUEUE;
+use rung_host::machine::limits::NodeLimits;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use crate::QueueRole;

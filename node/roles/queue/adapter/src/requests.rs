@@ -13,7 +13,7 @@ use rung_api::{
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
 use rung_queue::last_death;
 use rung_queue::link::{Answer, Question, Waiting};

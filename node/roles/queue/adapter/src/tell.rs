@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rung_api::soft::QueueStatus;
 use rung_control_plane::State;
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::soft_state::Urgency;
 use rung_proto::InstanceId;
 use rung_queue::{BrokerStatus, QueueFigures};
 

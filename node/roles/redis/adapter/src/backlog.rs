@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rung_api::backlog::{Backlog, Sample};
 use rung_control_plane::state::StoreKind;
-use rung_host::backlogs::{self, Meter};
-use rung_host::clock::now_ms;
+use rung_host::handle::backlogs::{self, Meter};
+use rung_host::machine::clock::now_ms;
 use rung_redis::BacklogError;
 use rung_runtime::ChildSpec;
 

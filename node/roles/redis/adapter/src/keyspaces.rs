@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rung_control_plane::State;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
-use rung_host::protocol::STREAM_REDIS;
-use rung_host::soft_state::Urgency;
+use rung_host::cluster::protocol::STREAM_REDIS;
+use rung_host::cluster::soft_state::Urgency;
 use rung_proto::NodeId;
 use rung_redis::{App, Replica, ReplicaConfig, Server, ServerConfig};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};

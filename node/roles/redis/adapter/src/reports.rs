@@ -4,7 +4,7 @@ use rung_admin::prometheus::{counter, gauge};
 use rung_api::soft::RedisStatus;
 use rung_api::{Finding, RedisInfo, Severity};
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 
 pub const CHECK: &str = "redis";
 const WARN_MEMORY_PERCENT: u64 = 90;

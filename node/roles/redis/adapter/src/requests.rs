@@ -8,7 +8,7 @@ use rung_api::soft::RedisStatus;
 use rung_api::{RedisInfo, RedisUrl};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
-use rung_host::role::{json, unknown_request};
+use rung_host::handle::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
 
 use crate::RedisRole;

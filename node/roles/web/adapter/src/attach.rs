@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rung_admin::Duplex;
 use rung_control_plane::State;
-use rung_host::protocol::STREAM_RUN;
+use rung_host::cluster::protocol::STREAM_RUN;
 use rung_proto::{Code, Failure, InstanceId};
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use rung_api::{Finding, Severity};
 use rung_control_plane::State;
-use rung_host::findings::finding;
+use rung_host::finding;
 
 pub fn findings(state: &State) -> Vec<Finding> {
     let mut findings = Vec::new();

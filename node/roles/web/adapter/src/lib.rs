@@ -30,11 +30,12 @@ use rung_admin::{Answer, Duplex, RoleRequest, Verb};
 use rung_api::soft::NodeSoftState;
 use rung_api::{Finding, LogSearch, Status};
 use rung_control_plane::{State, View};
-use rung_host::clock::now_ms;
-use rung_host::offers::SharedDirectory;
-use rung_host::protocol::{STREAM_HTTP, STREAM_RUN};
-use rung_host::role::endless;
-use rung_host::role::{AppLine, AppLog, LogFiles, LogFormat, OutputLine, json, unknown_request};
+use rung_host::cluster::protocol::{STREAM_HTTP, STREAM_RUN};
+use rung_host::handle::offers::SharedDirectory;
+use rung_host::handle::role::{
+    AppLine, AppLog, LogFiles, LogFormat, OutputLine, endless, json, unknown_request,
+};
+use rung_host::machine::clock::now_ms;
 use rung_host::{Host, NodeRole};
 use rung_membership::MemberState;
 use rung_proto::{Code, Failure, InstanceId, NodeId, Role};

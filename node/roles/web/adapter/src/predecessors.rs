@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rung_control_plane::decisions::rollout;
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_proto::{Failure, InstanceId, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};
 

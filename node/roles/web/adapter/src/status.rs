@@ -5,7 +5,7 @@ use rung_api::{App, Finding, Instance, Range, Severity, Web, Workers};
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::Scale;
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_proto::NodeId;
 
 pub fn app(name: &str, state: &State, view: &View) -> Option<App> {

@@ -16,7 +16,7 @@ use rung_backup::{Backups, StoreKind, Target};
 use rung_control_plane::State;
 use rung_control_plane::state::{VolumePhase, VolumeRecord};
 use rung_host::Host;
-use rung_host::protocol::STREAM_VOLUME;
+use rung_host::cluster::protocol::STREAM_VOLUME;
 use rung_proto::{Failure, GroupId};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, TaskSet, Timer};
 

@@ -9,8 +9,8 @@ use rung_api::Finding;
 use rung_control_plane::decisions::formats;
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::{State, View};
-use rung_host::protocol::{LeaderAnswer, LeaderRequest};
-use rung_host::role::{json, unknown_request};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::handle::role::{json, unknown_request};
 use rung_host::{Host, NodeRole};
 use rung_proto::{Code, Failure, Role};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rung_api::ArchiveSetting;
 use rung_api::soft::ArchiveStatus;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_pages::Snapshot;
 use rung_pages::archive::{ArchiveError, ArchiveId, ArchiveWriter, Intake, WriterOptions};
 use rung_shard::{LoggedEntries, LoggedEntry, Shard, ShardError, Token};

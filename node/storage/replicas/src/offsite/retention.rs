@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure};
 use rung_repository::{Repository, RepositoryError};
 use rung_runtime::Task;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ReadLevel, Shard};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_backup::{Reporter, UPLOAD_INTERVAL};
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_pages::archive::ArchiveId;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;

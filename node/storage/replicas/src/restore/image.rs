@@ -44,7 +44,7 @@ impl Counters {
     /// An upper bound for a database that is lost: on average, the counters advance far less than
     /// once per millisecond.
     pub fn unreadable() -> Self {
-        let now = rung_host::clock::now_ms().cast_signed();
+        let now = rung_host::machine::clock::now_ms().cast_signed();
         Self { version: now, changes: now }
     }
 

@@ -10,7 +10,7 @@ use rung_control_plane::queries::lifecycle::lost_members;
 use rung_control_plane::state::DatabaseRecord;
 use rung_control_plane::state::staging::{Layout, Staging, StagingCommand};
 use rung_host::Host;
-use rung_host::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
 use rung_proto::{Code, Failure, GroupId};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rung_api::soft::ScrubStatus;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::NodeId;
 use rung_shard::{ScrubPart, Shard};
 use tokio::time::{Instant, sleep};

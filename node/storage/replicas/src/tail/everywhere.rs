@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{Tail, TailPage, TailReplayed};
-use rung_host::protocol::service;
+use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_transport::Lane;
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rung_api::{Tail, TailReplayed};
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ShardError};
 use rusqlite::types::Value;

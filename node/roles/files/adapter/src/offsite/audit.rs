@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_files::BlobId;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::Failure;
 use rung_repository::{Repository, RepositoryError};
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use rung_acme::{AcmeError, Client};
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::Windows;
 use rung_control_plane::decisions::certificates::schedule::Period;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 
 /// The interval after an error, and for a CA without renewal information.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 3600);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rung_api::soft::VolumeStatus;
-use rung_host::data_dir::disk_failure;
+use rung_host::machine::data_dir::disk_failure;
 use rung_proto::Failure;
 use rung_system::durable;
 use rung_web::volume::{Chunk, Discard, Index, Scanner, read_chunk, write};

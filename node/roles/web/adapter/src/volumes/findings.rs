@@ -4,7 +4,7 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::queries::volumes::{outage, status};
 use rung_control_plane::state::{StoreKind, VolumeRecord};
 use rung_control_plane::{State, View};
-use rung_host::findings::finding;
+use rung_host::finding;
 use rung_proto::GroupId;
 
 const CHECK: &str = "volumes";

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rung_control_plane::State;
 use rung_control_plane::state::{Generation, VolumePhase, VolumeRecord};
-use rung_host::protocol::STREAM_VOLUME;
+use rung_host::cluster::protocol::STREAM_VOLUME;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_transport::{MeshStream, Traffic};

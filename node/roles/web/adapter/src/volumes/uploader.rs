@@ -8,7 +8,7 @@ use std::{fs, io};
 use rung_backup::{Reporter, Target};
 use rung_control_plane::queries::restore::is_damage;
 use rung_control_plane::state::VolumeRecord;
-use rung_host::clock::now_ms;
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Digest, Failure};
 use rung_repository::Repository;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};

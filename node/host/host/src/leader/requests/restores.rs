@@ -1,0 +1,113 @@
+//! Starts restores, and authorizes the nodes that carry out their steps.
+
+use rung_api::ChangeAnswer;
+use rung_control_plane::plans::{Prepared, no_backups};
+use rung_control_plane::queries::bindings;
+use rung_control_plane::queries::passwords::orphaned_roles;
+use rung_control_plane::state::command::DatabaseCommand;
+use rung_control_plane::state::restore::ForeignTarget;
+use rung_control_plane::state::secrets::{BACKUP_PURPOSE, env_purpose};
+use rung_control_plane::state::staging::StagingCommand;
+use rung_control_plane::{Answer, Command};
+use rung_proto::{Failure, OperationId, encoding};
+
+use super::{LeaderRequests, internal};
+use crate::cluster::control::ProposeFailure;
+use crate::cluster::observe;
+use crate::cluster::protocol::{BackupSource, LeaderAnswer, RestoreRequest};
+
+impl LeaderRequests {
+    /// Plans a restore from the newest state, again if another change comes between.
+    pub(super) async fn restore(
+        &self,
+        request: &RestoreRequest,
+    ) -> Result<LeaderAnswer, ProposeFailure> {
+        self.control.contention.retry(|| self.restore_once(request)).await.map(LeaderAnswer::Change)
+    }
+
+    async fn restore_once(&self, request: &RestoreRequest) -> Result<ChangeAnswer, ProposeFailure> {
+        self.barrier().await?;
+        let state = self.control.state();
+        let (source, prepared) = self.prepare_restore(request).map_err(ProposeFailure::Refused)?;
+        let leadership = self.control.leadership();
+        let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
+        let new =
+            rung_control_plane::plans::restore(&request.restore, source, prepared, &state, &view);
+        let new = new.map_err(ProposeFailure::Refused)?;
+        if request.dry_run {
+            let steps = new.steps.into_iter().map(|step| step.name).collect();
+            return Ok(ChangeAnswer::Plan { index: state.index, summary: new.summary, steps });
+        }
+        let start = Command::StartOperation(Box::new(new));
+        let answer = self.control.propose(start, &request.requested_by, Some(state.index)).await?;
+        let Answer::Operation(id) = answer else {
+            return Err(internal("an operation was started and has no id"));
+        };
+        let operation = self.control.state().operations.get(&id).map(|record| record.to_api());
+        let operation = operation.ok_or_else(|| internal("a started operation is missing"))?;
+        Ok(ChangeAnswer::Started { operation })
+    }
+
+    fn prepare_restore(
+        &self,
+        request: &RestoreRequest,
+    ) -> Result<(Option<ForeignTarget>, Prepared), Failure> {
+        let RestoreRequest { restore, variables, source, .. } = request;
+        let seal = |source: &BackupSource| {
+            let secrets = self.seal_backup_secrets(&source.secrets)?;
+            Ok::<_, Failure>(ForeignTarget { target: source.target.clone(), secrets })
+        };
+        let releases = restore.app.iter().flat_map(|app| app.releases.values());
+        let mut roles: Vec<_> = restore.stores.iter().map(|store| store.kind.role()).collect();
+        roles.extend(releases.flat_map(|release| bindings::requested_by(&release.manifest)));
+        // A volume has no password.
+        roles.retain(|role| *role != rung_proto::Role::Web);
+        roles.sort_unstable();
+        roles.dedup();
+        let mut verifiers = self.verifiers(roles.into_iter().map(|role| (role, &*restore.name)))?;
+        if restore.app.is_some() {
+            verifiers.extend(self.new_verifiers(&restore.name, orphaned_roles)?);
+        }
+        let variables = &variables.0;
+        let sealed = self.key()?.seal(&env_purpose(&restore.name), &encoding::encode(variables));
+        let env = Some((sealed, variables.keys().cloned().collect()));
+        let prepared = Prepared { env, verifiers, ..Prepared::default() };
+        Ok((source.as_ref().map(seal).transpose()?, prepared))
+    }
+
+    /// Commits a step of a physical restore, and returns an index that includes it.
+    pub(super) async fn stage_restore(
+        &self,
+        database: String,
+        command: StagingCommand,
+    ) -> Result<LeaderAnswer, ProposeFailure> {
+        let change = DatabaseCommand::Staging(command);
+        self.control.propose(Command::Database { database, change }, "", None).await?;
+        Ok(LeaderAnswer::Index(self.control.state().index))
+    }
+
+    /// The target for a job, if a quorum confirms that the job is still wanted. A node's own
+    /// state may be stale, and a repeated restore would replace newer data.
+    pub(super) async fn restore_source(
+        &self,
+        operation: OperationId,
+        key: &str,
+    ) -> Result<LeaderAnswer, ProposeFailure> {
+        self.barrier().await?;
+        let state = self.control.state();
+        let job = state.operations.get(&operation).and_then(|record| record.restore_job());
+        let Some(job) = job.filter(|job| job.task.key() == key) else {
+            return Ok(LeaderAnswer::RestoreSource(None));
+        };
+        let source = match (&job.source, &state.backup) {
+            (Some(ForeignTarget { target, secrets }), _) => self
+                .open_encoded(BACKUP_PURPOSE, secrets)
+                .map(|secrets| BackupSource { target: target.clone(), secrets }),
+            (None, Some(own)) => self
+                .backup_secrets()
+                .map(|(secrets, _)| BackupSource { target: own.target.clone(), secrets }),
+            (None, None) => Err(no_backups()),
+        };
+        Ok(LeaderAnswer::RestoreSource(Some(source.map_err(ProposeFailure::Refused)?)))
+    }
+}
