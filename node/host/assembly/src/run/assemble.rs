@@ -1,6 +1,5 @@
 //! Builds the [`Host`] from the data directory and the settings.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -90,13 +89,14 @@ struct MeshParts {
     mesh: Mesh,
     services: Arc<ServiceTable>,
     streams: Arc<StreamTable>,
-    datagrams: mpsc::Receiver<rung_transport::Datagram>,
-    closed: mpsc::Receiver<rung_transport::PeerIdentity>,
+    membership: Membership,
+    membership_actor: ChildSpec,
 }
 
+/// Starts the mesh and the membership protocol on it.
 fn start_mesh(
     beginning: &Beginning,
-    address: SocketAddr,
+    data: &DataDir,
     incarnation: Incarnation,
     published: &Published,
     generation: Generation,
@@ -107,8 +107,9 @@ fn start_mesh(
     let (closed_sender, closed) = mpsc::channel(HINTS);
     let (services, streams) = (ServiceTable::new(), StreamTable::new());
     let state = published.state.subscribe();
+    let addresses = Addresses::of(&beginning.settings);
     let config = MeshConfig {
-        bind: address,
+        bind: addresses.mesh_listener,
         identity: beginning.identity.clone(),
         incarnation,
         generation,
@@ -139,7 +140,23 @@ fn start_mesh(
         }
         _ => Failure::new(Code::Config, "the mesh could not start").because(&error),
     })?;
-    Ok(MeshParts { mesh, services, streams, datagrams, closed })
+    let contacts = known_contacts(data, beginning, &published.current());
+    let config = MembershipConfig {
+        node: beginning.node,
+        incarnation,
+        address: addresses.mesh,
+        dc: beginning.settings.dc.clone(),
+        name: beginning.settings.name.clone(),
+        seeds: contacts.iter().map(|it| Seed { node: it.node, address: it.mesh }).collect(),
+        settings: beginning.settings.timing().membership(),
+        service: service::MEMBERSHIP,
+        random_seed: rand::rng().random(),
+    };
+    rung_host::machine::clock::mark_membership_start();
+    let (membership, membership_actor) =
+        Membership::new(config, mesh.clone(), datagrams, closed)
+            .map_err(|error| start_failure("membership could not start", &error))?;
+    Ok(MeshParts { mesh, services, streams, membership, membership_actor })
 }
 
 /// Starts what a node has without its roles, on its data directory.
@@ -163,7 +180,6 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
     for directory in ["logs", "uploads", "control", "secrets"] {
         data.make_private_dir(directory)?;
     }
-    let addresses = Addresses::of(&beginning.settings);
     let published = Published::new(known_state(&data));
     let cell = HostCell::default();
     let generations = Generations::load(&data)?;
@@ -174,24 +190,8 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
     let recorded = published.current().nodes.get(&beginning.node).map(|it| it.incarnation);
     let incarnation = data.next_incarnation(known.max(recorded).unwrap_or_default())?;
     let limits = NodeLimits::new(beginning.settings.limits);
-    let parts = start_mesh(
-        &beginning,
-        addresses.mesh_listener,
-        incarnation,
-        &published,
-        generation,
-        &limits,
-        &cell,
-    )?;
-    let mesh = parts.mesh;
-    let (membership, membership_actor) = start_membership(
-        &beginning,
-        &addresses,
-        incarnation,
-        known_contacts(&data, &beginning, &published.current()),
-        &mesh,
-        (parts.datagrams, parts.closed),
-    )?;
+    let MeshParts { mesh, services, streams, membership, membership_actor } =
+        start_mesh(&beginning, &data, incarnation, &published, generation, &limits, &cell)?;
     let consensus = Consensus::start(ConsensusConfig {
         node: beginning.node,
         generation,
@@ -212,13 +212,8 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
     let soft = SoftState::new(beginning.node, incarnation);
     let store = rung_bundle::Store::open(&data.join("bundles"), Default::default())
         .map_err(|error| start_failure("the bundle store could not be opened", &error))?;
-    let bundles = Bundles::new(
-        beginning.node,
-        beginning.settings.dc.clone(),
-        store,
-        mesh.clone(),
-        membership.clone(),
-    );
+    let bundles =
+        Bundles::new(beginning.node, settings.dc.clone(), store, mesh.clone(), membership.clone());
     let leader_requests = LeaderRequests {
         control: control.clone(),
         membership: membership.clone(),
@@ -228,18 +223,17 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
         certificate_lifetime: start.certificate_lifetime,
     };
     let actors = Actors::new();
-    let supervisor = Supervisor::root(Arc::clone(&actors));
     let host = Arc::new(Host {
         id: beginning.node,
         settings: beginning.settings.clone(),
         limits,
         budget_status: tokio::sync::watch::Sender::new(Vec::new()),
         incarnation,
-        addresses,
+        addresses: Addresses::of(settings),
         seed: start.join.clone(),
         mesh,
-        services: parts.services,
-        streams: parts.streams,
+        services,
+        streams,
         membership,
         consensus,
         storage_health: StorageHealth::new(&wal),
@@ -249,8 +243,8 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
         bundles,
         offers: Offers::default(),
         bindings: Bindings::load(&data),
+        supervisor: Supervisor::root(Arc::clone(&actors)),
         actors,
-        supervisor,
         tasks: TaskSet::new(),
         leader_requests,
         request_actors: RequestActors::default(),
@@ -262,35 +256,4 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
     let _ = cell.set(Arc::downgrade(&host));
     let chaos = Chaos::new(start.simulate_links);
     Ok((host, Opening { beginning, recovery, has_peer: known.is_some(), chaos }))
-}
-
-fn start_membership(
-    beginning: &Beginning,
-    addresses: &Addresses,
-    incarnation: Incarnation,
-    contacts: Vec<Contact>,
-    mesh: &Mesh,
-    (datagrams, closed): (
-        mpsc::Receiver<rung_transport::Datagram>,
-        mpsc::Receiver<rung_transport::PeerIdentity>,
-    ),
-) -> Result<(Membership, ChildSpec), Failure> {
-    let seeds = contacts
-        .into_iter()
-        .map(|contact| Seed { node: contact.node, address: contact.mesh })
-        .collect();
-    let config = MembershipConfig {
-        node: beginning.node,
-        incarnation,
-        address: addresses.mesh,
-        dc: beginning.settings.dc.clone(),
-        name: beginning.settings.name.clone(),
-        seeds,
-        settings: beginning.settings.timing().membership(),
-        service: service::MEMBERSHIP,
-        random_seed: rand::rng().random(),
-    };
-    rung_host::machine::clock::mark_membership_start();
-    Membership::new(config, mesh.clone(), datagrams, closed)
-        .map_err(|error| start_failure("membership could not start", &error))
 }

@@ -51,19 +51,12 @@ fn encode<T: Serialize>(value: &T) -> Bytes {
 pub fn register(running: &Node) -> Result<(), Failure> {
     let node = &running.host;
     let consensus = node.consensus.clone();
-    node.serve_calls(
-        service::RAFT,
-        "raft",
-        Arc::new(move |call: IncomingCall| {
-            let answer = consensus.handle(call.from.node, call.body);
-            async move {
-                answer
-                    .await
-                    .map_err(|refusal| Failure::new(Code::Precondition, refusal.to_string()).into())
-            }
-            .boxed()
-        }),
-    )?;
+    let raft = handler(move |call| {
+        let refused = |refusal: String| Failure::new(Code::Precondition, refusal).into();
+        let answer = consensus.handle(call.from.node, call.body);
+        async move { answer.await.map_err(|refusal| refused(refusal.to_string())) }
+    });
+    node.serve_calls(service::RAFT, "raft", raft)?;
     serve(running, service::MEMBERSHIP, "membership", |node, call| async move {
         let answer = node.host.membership.exchange(call.from.node, call.body).await;
         answer.map_err(|error| Failure::new(Code::Usage, error.to_string()).into())
@@ -158,11 +151,8 @@ async fn soft_state(node: Node, call: IncomingCall) -> Result<Bytes, CallRefusal
     let told: NodeSoftState = decode(&call.body)?;
     let (incarnation, version) = (told.incarnation, told.version);
     if incarnation != call.from_incarnation {
-        return Err(Failure::new(
-            Code::Usage,
-            "the state belongs to another incarnation of that node",
-        )
-        .into());
+        let what = "the state belongs to another incarnation of that node";
+        return Err(Failure::new(Code::Usage, what).into());
     }
     let from = call.from.node;
     if told.node != from {
@@ -231,9 +221,7 @@ async fn fetch_bundle(
     let Ok(Ok(_place)) = place else { return Err(CallRefusal::Overloaded) };
     let request: FetchBundle = decode(&call.body)?;
     node.bundles.fetch(request.digest).await.map_err(|why| {
-        CallRefusal::from(
-            Failure::new(Code::Unreachable, "the bundle was not fetched").because(why),
-        )
+        Failure::new(Code::Unreachable, "the bundle was not fetched").because(why)
     })?;
     Ok(Bytes::new())
 }

@@ -87,7 +87,8 @@ pub fn start_failure(what: &str, error: &dyn std::fmt::Display) -> Failure {
 }
 
 impl Host {
-    /// Answers what other nodes call by this number; see [`service`] for those taken.
+    /// Answers what other nodes call by this number; see [`crate::cluster::protocol::service`]
+    /// for those taken.
     ///
     /// # Errors
     /// When somebody does already.
