@@ -36,9 +36,9 @@ wait_for() {
 build() {
     [ -n "${RUNG_BIN:-}" ] && return
     command -v cargo >/dev/null || die "cargo is not installed; install Rust from your distribution or rustup"
-    local minutes='10 to 20'
-    [ "$profile" != demo ] || minutes='5 to 10'
-    say "building (the first build compiles about 350 crates: $minutes minutes on two cores) ..."
+    local minutes=35
+    [ "$profile" != demo ] || minutes=12
+    say "building (the first build compiles over 500 crates: about $minutes minutes on two cores) ..."
     # Cargo reports each crate on standard error, with a progress bar on a terminal.
     if [ "$profile" = demo ]; then
         "$root/scripts/ci/build.sh" demo
