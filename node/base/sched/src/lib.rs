@@ -13,6 +13,7 @@ mod priority;
 mod sys;
 mod threads;
 mod ticks;
+mod timers;
 
 pub use backoff::Backoff;
 pub use cgroup::unified_cgroup;
@@ -20,4 +21,5 @@ pub use delay::{DelayEstimate, MAX_ALLOWANCE};
 pub use monitor::{allowance, monitor, scheduling_delay, stretch};
 pub use priority::{Priority, enter_app_class, is_prioritized};
 pub use threads::{blocking, core_runtime, raise_io_thread, raise_thread};
-pub use ticks::{tick_after, tick_within};
+pub use ticks::{tick, tick_after, tick_within};
+pub use timers::sleep_until;

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::delay::{DelayEstimate, allowance_for};
 use crate::threads::enter_core;
@@ -52,7 +52,7 @@ pub async fn monitor() {
     loop {
         for _ in 0..SAMPLES_PER_RUN_QUEUE {
             let due = crate::tick_within(SAMPLE_PERIOD);
-            sleep_until(due).await;
+            crate::sleep_until(due).await;
             // A saturated worker never parks, which is where it is otherwise raised.
             enter_core();
             let now = started.elapsed();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 pub use context::{Context, Shutdown};
 pub(crate) use life::{Mail, Runner, Start, Surroundings, Whereabouts, starter};
-pub use timer::{Timer, until_tick};
+pub use timer::Timer;
 
 /// The result of a handler or a supervised task. An error crashes the actor, as a panic does.
 pub type TaskResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;

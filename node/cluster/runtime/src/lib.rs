@@ -28,7 +28,7 @@ mod task;
 mod watchdog;
 
 pub use activity::{Activity, ActivityGuard};
-pub use actor::{Actor, Context, Shutdown, TaskResult, Timer, until_tick};
+pub use actor::{Actor, Context, Shutdown, TaskResult, Timer};
 pub use actors::{Actors, CrashError};
 pub use address::ActorAddress;
 pub use inbox::{CallError, Inbox, Reply, SendError};

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use rung_cache::{Policy, Store};
 use rung_journal::{Piece, Writer};
 use rung_resp::{Receipt, ScriptChange};
-use tokio::time::MissedTickBehavior;
 
 use crate::follower::{Follower, empty_store};
 use crate::record::Header;
@@ -71,19 +70,15 @@ impl<'a> Leader<'a> {
     pub async fn run(&mut self) -> Result<(), ReplicaError> {
         let shard = self.replica.shard();
         let (mut state, mut replacements) = (shard.state(), shard.replacements());
-        let mut tend = tokio::time::interval(TEND_INTERVAL);
-        tend.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tend = std::pin::pin!(rung_sched::tick(Duration::ZERO));
         while state.borrow_and_update().is_primary() {
             tokio::select! {
                 biased;
                 Ok(()) = replacements.changed() => break,
                 Ok(()) = state.changed() => continue,
-                _ = tend.tick() => {
-                    if self.tend() {
-                        tend.reset_after(Duration::from_millis(2));
-                    } else {
-                        tend.reset_after(rung_runtime::until_tick(TEND_INTERVAL));
-                    }
+                () = &mut tend => {
+                    let period = if self.tend() { Duration::from_millis(2) } else { TEND_INTERVAL };
+                    tend.set(rung_sched::tick(period));
                 }
                 result = self.writer.finish() => {
                     result?;

@@ -57,7 +57,7 @@ impl<M: Send + 'static> Context<M> {
         self.spawn(async move {
             loop {
                 shared.deliver_and_wait(Box::new(message())).await;
-                tokio::time::sleep_until(rung_sched::tick_after(period)).await;
+                rung_sched::sleep_until(rung_sched::tick_after(period)).await;
             }
         });
     }

@@ -12,12 +12,6 @@ use super::life::Surroundings;
 
 type MakeMessage = Arc<dyn Fn() -> Box<dyn Any + Send> + Send + Sync>;
 
-/// The time until a tick within `period`. Timers that use it expire together, so many of
-/// them wake their thread once.
-pub fn until_tick(period: Duration) -> Duration {
-    rung_sched::tick_within(period).saturating_duration_since(Instant::now())
-}
-
 /// Sends one message per expiry; see [`Context::timer`](crate::Context::timer). Clones are the
 /// same timer.
 ///
@@ -42,12 +36,20 @@ impl Timer {
 
     /// Expires at `deadline`, replacing any earlier deadline.
     pub fn set_at(&self, deadline: Instant) {
-        self.deadline.send_replace(Some(deadline));
+        self.deadline.send_if_modified(|it| it.replace(deadline) != Some(deadline));
     }
 
     /// Expires after `delay` at the latest. Use it to debounce a burst of changes.
     pub fn set_at_most(&self, delay: Duration) {
-        let latest = Instant::now() + delay;
+        self.advance_to(Instant::now() + delay);
+    }
+
+    /// Expires within `period`, together with the node's other periodic timers. Use it to poll.
+    pub fn set_tick(&self, period: Duration) {
+        self.advance_to(rung_sched::tick_within(period));
+    }
+
+    fn advance_to(&self, latest: Instant) {
         self.deadline.send_if_modified(|deadline| {
             let advances = deadline.is_none_or(|deadline| latest < deadline);
             if advances {
@@ -74,10 +76,12 @@ impl Timer {
                 let _ = deadlines.changed().await;
                 continue;
             };
-            if deadline > Instant::now()
-                && tokio::time::timeout_at(deadline, deadlines.changed()).await.is_ok()
-            {
-                continue;
+            if deadline > Instant::now() {
+                tokio::select! {
+                    biased;
+                    _ = deadlines.changed() => continue,
+                    () = rung_sched::sleep_until(deadline) => {}
+                }
             }
             let (timer, message) = (self.clone(), Arc::clone(&message));
             shared.deliver_if(Box::new(move || timer.take_expiry().then(|| message()))).await;

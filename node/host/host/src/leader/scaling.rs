@@ -96,7 +96,7 @@ impl Actor for AutoscalerActor {
                     }
                 }
                 if control.led_group().is_some() {
-                    self.timer.set_at_most(rung_runtime::until_tick(INTERVAL));
+                    self.timer.set_tick(INTERVAL);
                 }
             }
         }

@@ -12,7 +12,7 @@ use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_files::BucketSettings;
 use rung_host::cluster::soft_state::Urgency;
 use rung_proto::GroupId;
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer, until_tick};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::{Directory, Shard};
 use tokio::sync::watch;
 
@@ -74,7 +74,7 @@ impl Actor for Buckets {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
             Message::Changed => self.reconcile(cx),
-            Message::StatusChanged => self.report.set_at_most(until_tick(REPORT_INTERVAL)),
+            Message::StatusChanged => self.report.set_tick(REPORT_INTERVAL),
             Message::Report => self.publish(),
             Message::CleanUp if self.is_cleaning => self.changed_while_cleaning = true,
             Message::CleanUp => {
