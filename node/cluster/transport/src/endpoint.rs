@@ -73,7 +73,7 @@ pub(crate) fn on_socket(
     server: Option<&quinn::ServerConfig>,
     shapes: &Arc<LinkShapes>,
 ) -> std::io::Result<quinn::Endpoint> {
-    let runtime = Arc::new(quinn::TokioRuntime);
+    let runtime = Arc::new(crate::timer::MeshRuntime);
     let socket = Arc::new(ShapedSocket::new(runtime.wrap_udp_socket(socket)?, shapes.clone()));
     quinn::Endpoint::new_with_abstract_socket(settings, server.cloned(), socket, runtime)
 }

@@ -30,6 +30,7 @@ mod server_certificate;
 mod shape;
 mod stream;
 mod sync;
+mod timer;
 mod tls;
 mod token;
 
