@@ -64,6 +64,13 @@ struct Loop {
 struct Beat {
     count: AtomicU64,
     thread: AtomicI32,
+    time: Mutex<Instant>,
+}
+
+impl Beat {
+    fn age(&self) -> Duration {
+        self.time.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+    }
 }
 
 type Report = Arc<dyn Fn(&StallReport) + Send + Sync>;
@@ -122,7 +129,11 @@ impl Watchdog {
         runtime: &tokio::runtime::Handle,
         fatal: bool,
     ) -> Option<Watch> {
-        let beat = Arc::new(Beat { count: AtomicU64::new(0), thread: AtomicI32::new(0) });
+        let beat = Arc::new(Beat {
+            count: AtomicU64::new(0),
+            thread: AtomicI32::new(0),
+            time: Mutex::new(Instant::now()),
+        });
         let mut loops = self.loops.lock().unwrap_or_else(PoisonError::into_inner);
         if loops.len() >= MAX_LOOPS {
             return None;
@@ -154,8 +165,9 @@ impl Drop for Watchdog {
 async fn tick(beat: Arc<Beat>, every: Duration) {
     loop {
         beat.thread.store(threads::current(), Ordering::Relaxed);
+        *beat.time.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
         beat.count.fetch_add(1, Ordering::Release);
-        tokio::time::sleep_until(rung_sched::tick_within(every)).await;
+        rung_sched::tick(every).await;
     }
 }
 
@@ -168,11 +180,18 @@ fn watch(
 ) {
     rung_sched::raise_thread();
     let began = Instant::now();
-    let mut last = Duration::ZERO;
-    while stopped.recv_timeout(config.interval) == Err(RecvTimeoutError::Timeout) {
+    let (mut last, mut skipped) = (Duration::ZERO, Duration::ZERO);
+    while stopped.recv_timeout(config.interval + skipped) == Err(RecvTimeoutError::Timeout) {
         let now = began.elapsed();
-        let pause = config.pause(now - last);
+        let pause = config.pause((now - last).saturating_sub(skipped));
         last = now;
+        let oldest = loops
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .map(|it| it.beat.age())
+            .max();
+        skipped = config.skip(oldest.unwrap_or_default());
         if let Some(length) = pause {
             counters.pauses.fetch_add(1, Ordering::Relaxed);
             tracing::info!(?length, "the process stalled, or the machine is overloaded");
@@ -220,7 +239,10 @@ fn look(
         let mut loops = loops.lock().unwrap_or_else(PoisonError::into_inner);
         for watched in loops.iter_mut() {
             let count = watched.beat.count.load(Ordering::Acquire);
-            match watched.state.look(config, now, pause, count) {
+            // A stall counts from the last tick, which may be several intervals old.
+            let is_new = watched.state.is_new(count) && pause.is_none();
+            let seen = if is_new { now.saturating_sub(watched.beat.age()) } else { now };
+            match watched.state.look(config, seen, pause, count) {
                 Verdict::Fine => {}
                 Verdict::Recovered { stalled } => {
                     tracing::warn!(event_loop = %watched.name, ?stalled, "event loop resumed");

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Times of the watchdog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WatchdogConfig {
-    /// How often it looks.
+    /// How often a loop ticks, and how often a late one is checked.
     pub interval: Duration,
     /// A loop that stands still for longer is reported.
     pub budget: Duration,
@@ -25,6 +25,12 @@ impl Default for WatchdogConfig {
 }
 
 impl WatchdogConfig {
+    /// How much longer than `interval` the watchdog may sleep, given the age of the oldest tick.
+    /// It wakes early enough to distinguish a stall from a [`Self::pause`].
+    pub(super) fn skip(&self, age: Duration) -> Duration {
+        self.budget.saturating_sub(age + self.interval * 4)
+    }
+
     /// How long the process must have stood still, given how long the watchdog
     /// itself slept: nobody can be blamed for that time.
     pub fn pause(&self, slept: Duration) -> Option<Duration> {
@@ -66,6 +72,10 @@ impl LoopState {
         Self { fatal, count: 0, since: None, reported: false }
     }
 
+    pub(super) fn is_new(&self, count: u64) -> bool {
+        count != self.count
+    }
+
     /// Looks at the number of ticks so far, at a time that never goes back.
     pub fn look(
         &mut self,
@@ -76,7 +86,7 @@ impl LoopState {
     ) -> Verdict {
         let since = self.since.map_or(now, |since| since + pause.unwrap_or_default());
         let stalled = now.saturating_sub(since);
-        if count != self.count {
+        if self.is_new(count) {
             let was_reported = std::mem::take(&mut self.reported);
             self.count = count;
             self.since = Some(now);
