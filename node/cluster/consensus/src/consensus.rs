@@ -174,6 +174,11 @@ impl Consensus {
         }
     }
 
+    /// Changes with each shared heartbeat from a peer. `None` before [`Self::allow_sleep`].
+    pub fn watch_heartbeats(&self) -> Option<watch::Receiver<()>> {
+        self.0.heartbeats.get().map(|it| it.received.subscribe())
+    }
+
     /// Guards elections against a disk that has lost writes. Votes are exchanged only with peers
     /// for which `is_verified_by` holds, and a replica that is opened without a log does not vote
     /// until it has caught up, because it may have had one.

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::peer::Peers;
 use crate::raft_types::Types;
@@ -70,7 +70,7 @@ pub(crate) async fn yield_without_quorum(
         }
         previous = current;
         // With a quorum, nothing is due before the lease lapses.
-        sleep(lease.saturating_sub(contact.elapsed()).max(lease / 16)).await;
+        rung_sched::sleep_until((contact + lease).max(Instant::now() + lease / 16)).await;
         if current == Phase::Heartbeats {
             group_sleep.until_awake().await;
         }

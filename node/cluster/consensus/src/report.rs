@@ -75,7 +75,7 @@ pub(crate) async fn keep_beating(
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }
-        tokio::time::sleep_until(rung_sched::tick_within(every)).await;
+        rung_sched::sleep_until(rung_sched::tick_within(every)).await;
         sleep.until_awake().await;
     }
 }

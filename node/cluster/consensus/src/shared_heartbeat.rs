@@ -13,7 +13,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::AsyncRuntime as _;
 use rand::Rng as _;
 use rung_proto::{GroupId, NodeId};
-use tokio::time::{Instant, sleep_until};
+use rung_sched::sleep_until;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::consensus::Consensus;
 use crate::contacts::Stamp;
@@ -29,9 +31,12 @@ const MAX_IN_FLIGHT: usize = 16;
 /// Sleeping groups, each with the term and index of a recent commit.
 pub(crate) type GroupList = Vec<(GroupId, u64, u64)>;
 
-/// The last list that each peer sent, with its ID.
 #[derive(Default)]
-pub(crate) struct HeartbeatReceiver(Mutex<BTreeMap<NodeId, (u64, GroupList)>>);
+pub(crate) struct HeartbeatReceiver {
+    /// The last list that each peer sent, with its ID.
+    lists: Mutex<BTreeMap<NodeId, (u64, GroupList)>>,
+    pub(crate) received: watch::Sender<()>,
+}
 
 impl HeartbeatReceiver {
     pub(crate) fn receive(
@@ -42,7 +47,7 @@ impl HeartbeatReceiver {
         groups: Option<GroupList>,
         lease_ms: Option<u32>,
     ) -> Answer {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(groups) = groups {
             lists.insert(from, (list, groups));
         }
@@ -58,6 +63,7 @@ impl HeartbeatReceiver {
                 group => unconfirmed.push((id, group.is_some())),
             }
         }
+        self.received.send_replace(());
         Answer::SharedHeartbeat { unconfirmed }
     }
 }

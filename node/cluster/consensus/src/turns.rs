@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use openraft::Raft;
 use rung_proto::NodeId;
+use rung_sched::{sleep_until, tick_within};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::config::GroupConfig;
 use crate::election_timer::SharedTimer;
@@ -89,23 +90,23 @@ impl Turns {
         sleep: Sleep,
     ) {
         self.term = status.borrow().term;
-        let mut wake = pin!(sleep_until(Instant::now()));
+        let mut due = Instant::now();
+        let mut wake = pin!(sleep_until(due));
         loop {
             let now = Instant::now();
-            let hold = {
+            let (hold, is_leader) = {
                 let status = status.borrow_and_update();
                 if matches!(status.role, GroupRole::Stopped(_)) {
                     return;
                 }
                 self.update_turn(now, &status);
-                self.hold(&status, now.saturating_duration_since(wake.deadline()))
+                (self.hold(&status, now.saturating_duration_since(due)), status.is_leader())
             };
             if sleep.is_asleep() {
                 raft.runtime_config().elect(false);
                 raft.runtime_config().tick(false);
                 sleep.until_awake().await;
-                raft.runtime_config().tick(true);
-                wake.as_mut().reset(Instant::now());
+                due = Instant::now();
                 continue;
             }
             // openraft's own election timeout expires during a sleep.
@@ -115,12 +116,16 @@ impl Turns {
             if !self.returning.is_true() {
                 raft.runtime_config().elect(self.turn.is_none() && hold.is_zero());
             }
+            // openraft's tick only starts elections.
+            raft.runtime_config().tick(!is_leader && hold.is_zero());
             // Heartbeats and waivers change the timer without waking this task.
-            let poll = if self.timer.is_some() { self.config.election.0 } else { IDLE };
-            let next = now + if hold.is_zero() { poll } else { hold.min(poll) };
+            let poll =
+                tick_within(if self.timer.is_some() { self.config.election.0 } else { IDLE });
+            let next = if hold.is_zero() { poll } else { poll.min(now + hold) };
             let next = self.turn.map_or(next, |turn| turn.min(next));
-            if wake.deadline() <= now || next < wake.deadline() {
-                wake.as_mut().reset(next);
+            if due <= now || next < due {
+                due = next;
+                wake.set(sleep_until(due));
             }
             tokio::select! {
                 biased;

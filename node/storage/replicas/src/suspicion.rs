@@ -34,7 +34,7 @@ const JITTER: Duration = Duration::from_millis(15);
 const SUSPECT_PROBE_PERIOD: Duration = Duration::from_millis(200);
 const MAX_SUSPECT_PROBES: usize = 16;
 const RESAMPLE_PERIOD: Duration = Duration::from_secs(1);
-const MAX_RESAMPLE_DELAY: Duration = Duration::from_millis(115);
+const MAX_RESAMPLE_DELAY: Duration = Duration::from_millis(100);
 
 /// A group whose leader says nothing.
 struct Silent {
@@ -52,6 +52,9 @@ pub fn spec(storage: &Storage) -> ChildSpec {
         cx.watch(storage.external.subscribe(), || DetectorMessage::Resample);
         cx.watch(storage.activity.subscribe(), || DetectorMessage::Resample);
         cx.watch(storage.host.control.watch_leadership(), || DetectorMessage::Resample);
+        if let Some(heartbeats) = storage.host.consensus.watch_heartbeats() {
+            cx.watch(heartbeats, || DetectorMessage::Heartbeat);
+        }
         cx.spawn(probe_suspects(storage.clone()));
         let next_probe = cx.timer(|| DetectorMessage::Probe);
         FailureDetector {
@@ -82,6 +85,8 @@ async fn probe_suspects(storage: Storage) {
 
 enum DetectorMessage {
     Probe,
+    /// Postpones the probe, so that its timer expires only if a leader is silent.
+    Heartbeat,
     /// A group may have another leader.
     Resample,
 }
@@ -132,13 +137,17 @@ impl Actor for FailureDetector {
     ) -> TaskResult {
         if let DetectorMessage::Resample = message {
             self.sample = None;
-            self.next_probe.set_at_most(MAX_RESAMPLE_DELAY);
+            self.next_probe.set_tick(MAX_RESAMPLE_DELAY);
             return Ok(());
         }
         let left = self.time_to_silence();
         if !left.is_zero() {
             self.next_probe.set(left);
             self.suspected.clear();
+            return Ok(());
+        }
+        if let DetectorMessage::Heartbeat = message {
+            self.next_probe.set_at_most(LOOK);
             return Ok(());
         }
         let (host, silent) = (&self.storage.host, silent_groups(&self.storage));
