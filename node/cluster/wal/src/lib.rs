@@ -30,3 +30,7 @@ pub use recovery::{Corruption, Damage, Recovery};
 pub use rung_proto::GroupId;
 pub use stats::{Histogram, WalStats};
 pub use wal::{Wal, WrittenBatch};
+
+/// The group of the disk heartbeat. Its writes get no second sync that seals them: the next
+/// heartbeat does that.
+pub const HEARTBEAT_GROUP: GroupId = GroupId(u64::MAX);

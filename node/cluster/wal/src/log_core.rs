@@ -247,6 +247,8 @@ pub(crate) struct LogCore {
     flights: VecDeque<Flight>,
     /// The last batch says that everything before it is synced.
     sealed: bool,
+    /// Only a heartbeat is unsealed.
+    seal_can_wait: bool,
     damage: Option<Position>,
     /// Entries still to be copied out of a sparse segment.
     copying: VecDeque<(GroupId, u64)>,
@@ -301,6 +303,7 @@ impl LogCore {
             rotating: false,
             flights: VecDeque::new(),
             sealed: true,
+            seal_can_wait: false,
             damage,
             copying: VecDeque::new(),
             copying_from: 0,
@@ -409,9 +412,9 @@ impl LogCore {
         !self.queue.is_empty()
     }
 
-    /// Everything written is noted as synced.
+    /// Everything written is noted as synced, except for a last heartbeat while the log is open.
     pub fn is_sealed(&self) -> bool {
-        self.sealed
+        self.sealed || self.seal_can_wait && !self.closed
     }
 
     pub fn dead(&self) -> Option<&String> {

@@ -37,6 +37,8 @@ impl LogCore {
             return Step::Idle;
         }
         self.sealed = false;
+        let is_alone = self.flights.is_empty() && copies.is_empty() && frees.is_empty();
+        self.seal_can_wait = is_alone && items.iter().all(|it| it.group == crate::HEARTBEAT_GROUP);
         self.batch(items, copies, frees)
     }
 

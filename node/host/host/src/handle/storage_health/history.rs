@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use crate::cluster::protocol::{Runs, Stamp};
 
 /// The history is metadata of this group, which has no Raft log.
-const GROUP: GroupId = GroupId(u64::MAX);
+const GROUP: GroupId = rung_wal::HEARTBEAT_GROUP;
 const KEY: u8 = 0;
 const MAX_RUNS: usize = 16;
 /// The log limits metadata to 4 KiB.
