@@ -68,7 +68,7 @@ impl MembershipActor {
         cx.forward(batches(Arc::clone(&setup.closed)).map(Message::Closed));
         cx.notify(Message::Timeout);
         let config = &setup.config;
-        let swim = Swim::resume(
+        let mut swim = Swim::resume(
             setup.checkpoint.borrow().clone(),
             *setup.counters.borrow(),
             config.settings.clone(),
@@ -76,6 +76,7 @@ impl MembershipActor {
             config.random_seed,
             setup.clock.now(),
         );
+        swim.align_probes(setup.clock.time(rung_sched::tick_within(Duration::from_secs(1))));
         Self { setup, swim, timer: cx.timer(|| Message::Timeout) }
     }
 
@@ -203,7 +204,11 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> Duration {
-        self.began_unix + self.began.elapsed()
+        self.time(Instant::now())
+    }
+
+    fn time(&self, instant: Instant) -> Duration {
+        self.began_unix + instant.saturating_duration_since(self.began)
     }
 
     fn instant(&self, time: Duration) -> Instant {

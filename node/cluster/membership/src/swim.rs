@@ -4,6 +4,7 @@ mod checkpoint;
 mod exchange;
 mod known;
 mod output;
+mod probe;
 mod suspicion;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -61,6 +62,8 @@ pub struct Swim {
     health: Health,
     /// How late this node's own timers run.
     lateness: DelayEstimate,
+    /// A time at which the node's other timers expire.
+    tick: Option<Duration>,
     /// Whom foca probes now.
     probed: Option<NodeId>,
     /// The last member that did not answer, if none did since.
@@ -114,6 +117,7 @@ impl Swim {
             health: Health::default(),
             lateness: DelayEstimate::default(),
             idle_gossip: None,
+            tick: None,
             probed: None,
             unanswered: None,
             suspected_at: None,
@@ -158,6 +162,9 @@ impl Swim {
         let result = self.foca.handle_data(bytes, &mut runtime);
         let news = !packet.updates.is_empty() || self.is_news(&packet);
         self.absorb(now, runtime, news);
+        if matches!(packet.header.message, Message::Ack(_)) && self.probed == Some(from) {
+            self.end_direct_probe(now);
+        }
         result.map_err(|error| {
             self.counters.refused += 1;
             tracing::debug!(node = %self.node(), %from, %error, "refused a membership datagram");
@@ -401,15 +408,6 @@ impl Swim {
         }
     }
 
-    fn judge_probe(&mut self, member: NodeId, failed: bool) {
-        if !failed {
-            self.unanswered = None;
-            self.observe(Symptom::Answered);
-        } else if self.unanswered.replace(member).is_some_and(|last| last != member) {
-            self.observe(Symptom::Unanswered);
-        }
-    }
-
     /// Gives members to foca as if they had been gossiped.
     fn apply(&mut self, now: Duration, members: Vec<foca::Member<Identity>>, broadcast: bool) {
         let mut runtime = Runtime::new();
@@ -438,7 +436,7 @@ impl Swim {
                 }
                 Timer::ProbeRandomMember(token) => {
                     self.timer_token = token;
-                    self.timers.add(now + after * self.factor(), Job::Foca(timer));
+                    self.timers.add(self.next_probe(now, after), Job::Foca(timer));
                 }
                 Timer::PeriodicGossip(_) if self.foca.updates_backlog() == 0 => {
                     self.idle_gossip = Some(timer);

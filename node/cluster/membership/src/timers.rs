@@ -32,6 +32,12 @@ impl<J> Timers<J> {
         self.queue.pop_first().map(|(_, job)| job)
     }
 
+    /// Takes the first job that matches, whenever it is due.
+    pub(crate) fn take_if(&mut self, matches: impl Fn(&J) -> bool) -> Option<J> {
+        let key = *self.queue.iter().find(|(_, job)| matches(job))?.0;
+        self.queue.remove(&key)
+    }
+
     /// Moves every job to a later time, as if time had stood still.
     pub(crate) fn shift(&mut self, by: Duration) {
         let queue = std::mem::take(&mut self.queue);
