@@ -132,8 +132,7 @@ pub(crate) async fn run(
         listeners.push((TcpListener::from_std(door.listener)?, tls.clone().filter(|_| door.tls)));
     }
     let mut is_paused = worker.shared.config.starts_paused;
-    let mut upkeep = tokio::time::interval(UPKEEP);
-    upkeep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let mut upkeep = std::pin::pin!(rung_sched::tick(UPKEEP));
     loop {
         tokio::select! {
             command = commands.recv() => match command {
@@ -160,7 +159,8 @@ pub(crate) async fn run(
                 listeners[at..].rotate_left(1);
                 take(&worker, accepted, tls).await;
             }
-            _ = upkeep.tick() => {
+            () = &mut upkeep => {
+                upkeep.set(rung_sched::tick(UPKEEP));
                 hand_over_log(&worker);
                 let now = Instant::now();
                 for instance in worker.shared.instances() {

@@ -53,6 +53,13 @@ struct Changes {
     piece: Option<Piece>,
 }
 
+async fn next_tend(has_work: bool) {
+    match has_work {
+        true => tokio::time::sleep(Duration::from_millis(2)).await,
+        false => rung_sched::tick(TEND_INTERVAL).await,
+    }
+}
+
 impl<'a> Leader<'a> {
     pub fn new(replica: &'a Replica, term: &'a Term, writer: Writer, scripts: Scripts) -> Self {
         let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
@@ -70,16 +77,13 @@ impl<'a> Leader<'a> {
     pub async fn run(&mut self) -> Result<(), ReplicaError> {
         let shard = self.replica.shard();
         let (mut state, mut replacements) = (shard.state(), shard.replacements());
-        let mut tend = std::pin::pin!(rung_sched::tick(Duration::ZERO));
+        let mut tend = std::pin::pin!(next_tend(true));
         while state.borrow_and_update().is_primary() {
             tokio::select! {
                 biased;
                 Ok(()) = replacements.changed() => break,
                 Ok(()) = state.changed() => continue,
-                () = &mut tend => {
-                    let period = if self.tend() { Duration::from_millis(2) } else { TEND_INTERVAL };
-                    tend.set(rung_sched::tick(period));
-                }
+                () = &mut tend => tend.set(next_tend(self.tend())),
                 result = self.writer.finish() => {
                     result?;
                     self.finish_round();

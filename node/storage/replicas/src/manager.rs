@@ -13,7 +13,7 @@ use rung_control_plane::state::StoreKind;
 use rung_proto::GroupId;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::changes::{affected_groups, concerns_routes, concerns_stores};
 use crate::reconcile::{Observed, placement};
@@ -260,6 +260,6 @@ async fn watch_free_space(storage: Storage) {
         if !storage.replicas.borrow().is_empty() {
             storage.keep_room().await;
         }
-        sleep(INTERVAL).await;
+        rung_sched::tick(INTERVAL).await;
     }
 }

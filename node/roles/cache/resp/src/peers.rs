@@ -45,11 +45,9 @@ impl Shared {
 
     /// Returns once the node is down, after one interval at the earliest.
     pub async fn until_down(&self, node: NodeId, interval: Duration) {
-        loop {
-            tokio::time::sleep(interval).await;
-            if self.is_down(node) {
-                return;
-            }
+        tokio::time::sleep(interval).await;
+        while !self.is_down(node) {
+            rung_sched::tick(interval).await;
         }
     }
 

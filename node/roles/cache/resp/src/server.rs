@@ -489,6 +489,10 @@ async fn tend(shared: Arc<Shared>) {
             app.lock().store.set_holes(size.overhead() + bytes / UNCOUNTED_DIVISOR, bytes);
         }
         drop(apps);
-        tokio::time::sleep(if has_more { TEND_ON } else { TEND }).await;
+        if has_more {
+            tokio::time::sleep(TEND_ON).await;
+        } else {
+            rung_sched::tick(TEND).await;
+        }
     }
 }

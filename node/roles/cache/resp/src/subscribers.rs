@@ -189,7 +189,7 @@ async fn send(shared: &Shared, app: &Arc<App>, node: NodeId) -> io::Result<()> {
 
 async fn until_unwanted(shared: &Shared, app: &Arc<App>, node: NodeId) {
     loop {
-        tokio::time::sleep(POLL).await;
+        rung_sched::tick(POLL).await;
         let exists = shared.app(&app.name).is_some_and(|it| Arc::ptr_eq(&it, app));
         let is_wide = app.lock().scope == Scope::Everywhere;
         let shares = |peer: &peers::Peer| peer.node == node && (peer.shares_keys || is_wide);

@@ -79,7 +79,7 @@ impl Actor for Retention {
             }
             tokio::task::spawn_blocking(move || files.remove()).await?;
         }
-        self.timer.set(POLL_INTERVAL);
+        self.timer.set_tick(POLL_INTERVAL);
         Ok(())
     }
 }

@@ -75,7 +75,7 @@ impl Instance {
     fn next_sample(&self, family: Arc<Family>, cx: &Context<InstanceMessage>) -> Operation {
         let interval = self.shared.config.policy.usage_interval;
         Operation::start(cx, async move {
-            tokio::time::sleep(interval).await;
+            rung_sched::tick(interval).await;
             let read = move || (Some(Sample::take(&family)), LimitEvents::read(&family));
             let (sample, events) = off_thread(read).await;
             Outcome::Sampled(sample, events)
