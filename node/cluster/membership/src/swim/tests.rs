@@ -81,6 +81,21 @@ fn a_crash_is_known_to_all_within_seconds() {
 }
 
 #[test]
+fn aligned_probes_reach_the_tick_and_leave_no_other_timer() {
+    let period = Settings::lan().probe_period;
+    let mut cluster = Cluster::settled(3, Settings::lan(), Network::lan(0.0), 1);
+    let tick = cluster.now() + Duration::from_millis(7);
+    cluster.command(0, |swim, _| swim.align_probes(tick));
+    let is_next = |round: &u32| {
+        cluster.run_until(tick + period * *round + Duration::from_millis(50));
+        cluster.swim(0).unwrap().next_timeout() == Some(tick + period * (round + 1))
+    };
+    // In the other periods, an exchange or a sweep is due first.
+    assert!((40..80).filter(is_next).count() >= 32);
+    assert_eq!(cluster.swim(0).unwrap().counters().suspicions, 0);
+}
+
+#[test]
 fn a_crowd_that_joins_within_a_second_is_soon_complete() {
     let mut cluster = Cluster::new(160, Settings::lan(), Network::lan(0.05), 4);
     cluster.start_all(seconds(1));

@@ -154,6 +154,19 @@ mod tests {
 
     proptest! {
         #[test]
+        fn skipped_checks_neither_delay_a_report_nor_turn_a_pause_into_one(
+            age in 0u64..600,
+            overslept in 0u64..3000,
+        ) {
+            let (config, mut state) = (WatchdogConfig::default(), LoopState::new(true));
+            state.look(&config, at(0), None, 1);
+            let planned = at(age) + config.skip(at(age)) + config.interval;
+            prop_assert!(planned < config.budget);
+            let pause = config.pause(config.interval + at(overslept));
+            prop_assert_eq!(state.look(&config, planned + at(overslept), pause, 1), Verdict::Fine);
+        }
+
+        #[test]
         fn a_loop_that_ticks_is_never_blamed_whatever_the_clock_does(
             gaps in proptest::collection::vec(1u64..1_000_000, 1..100),
         ) {

@@ -243,3 +243,26 @@ async fn a_failing_sync_under_the_threads_is_told_to_everybody() {
     wal.close();
     assert!(!wal.read(ONE, 0..1, 100).await.unwrap().is_empty());
 }
+
+#[tokio::test]
+async fn heartbeats_are_sealed_only_on_closing_and_other_writes_promptly() {
+    let open = || {
+        let mut config = sim_config();
+        config.driver = Driver::Threads;
+        Wal::open(Arc::new(SimDisk::new(1).for_process()), config).unwrap().0
+    };
+    let (idle, busy) = (open(), open());
+    idle.write(rung_wal::HEARTBEAT_GROUP, vec![meta(0, "1")]).await.unwrap();
+    let (written, deadline) = (idle.stats().batches, Instant::now() + Duration::from_secs(60));
+    for _ in 0..2 {
+        let before = busy.stats().batches;
+        busy.write(ONE, vec![meta(0, "vote")]).await.unwrap();
+        while busy.stats().batches < before + 2 {
+            assert!(Instant::now() < deadline, "a vote was not sealed");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    assert_eq!(idle.stats().batches, written);
+    idle.close();
+    assert_eq!(idle.stats().batches, written + 1);
+}
