@@ -14,7 +14,7 @@ use rung_proto::GroupId;
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::placement::{self, Action, is_current};
 use crate::{DIRECTORY, Replicas, actor_name, replica, replica_name, shards, status};
@@ -98,7 +98,7 @@ impl Actor for Manager {
             self.on_disk = on_disk;
             let replicas = self.replicas.clone();
             cx.pipe(async move {
-                sleep(SCAN_INTERVAL).await;
+                rung_sched::tick(SCAN_INTERVAL).await;
                 ManagerMessage::Scanned(scan(replicas).await)
             });
         }

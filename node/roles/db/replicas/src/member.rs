@@ -25,7 +25,6 @@ use rung_runtime::{Child, Context};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, spawn_blocking};
-use tokio::time::timeout;
 
 use crate::manager::Observed;
 use crate::peers::{Peers, WalSource};
@@ -268,7 +267,7 @@ impl OpenReplica {
         ));
         let preferred = preferred_primary(shard, &now.state, &now.view);
         let preferred = self.change_members(shard, now, cx).or(preferred);
-        self.preferred.send_replace(preferred);
+        set_if_different(&self.preferred, preferred);
         if database.is_inactive() {
             return;
         }
@@ -422,8 +421,9 @@ async fn inspect_files(replicas: Replicas, member: Member, files: watch::Sender<
         if spawn_blocking(inspect).await.is_ok_and(|now| set_if_different(&files, now)) {
             replicas.mark_changed();
         }
-        if matches!(timeout(INSPECT_INTERVAL, report.changed()).await, Ok(Err(_))) {
-            return;
+        tokio::select! {
+            changed = report.changed() => if changed.is_err() { return },
+            () = rung_sched::tick(INSPECT_INTERVAL) => {}
         }
     }
 }

@@ -9,11 +9,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_host::Host;
 use rung_host::cluster::protocol::{STREAM_POSTGRES, service};
-use rung_postgres::{Answer, Cluster, Connection, Entry, Group, Problem, Question, RequestError};
+use rung_postgres::{
+    Answer, Cluster, Connection, Entry, Group, Problem, Question, Report, RequestError,
+};
 use rung_postgres_proxy::server_header;
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_transport::{CallRefusal, IncomingCall, Lane, Traffic};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::member::Member;
 use crate::state_machine::was_applied;
@@ -117,6 +120,10 @@ impl Group for Peers {
             let Response(result) = encoding::decode(&body).map_err(RequestError::no_response)?;
             result.map_err(|RemoteError(message)| Problem(message).into())
         })
+    }
+
+    fn local_report(&self) -> Option<(NodeId, watch::Receiver<Report>)> {
+        Some((self.host.id, self.member.server.report()))
     }
 
     fn is_gone(&self, node: NodeId) -> BoxFuture<'_, bool> {

@@ -60,7 +60,7 @@ impl Actor for Pools {
         let (budgets, server) = (scarce_budgets(&state), self.role.port.server());
         let demands = server.map(|it| self.resize(&it, &state, &budgets)).unwrap_or_default();
         if !budgets.is_empty() {
-            self.timer.set(if demands.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL });
+            self.timer.set_tick(if demands.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL });
         }
         if self.role.host.soft.mine().pool_demands != demands {
             self.role.host.soft.update(|mine| mine.pool_demands = demands);

@@ -14,7 +14,7 @@ use rung_proto::NodeId;
 use rung_runtime::{Actor, ChildSpec, Context, Inbox, Reply, TaskResult, Timer};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::Problem;
 use crate::failover::ledger::Ledger;
@@ -142,7 +142,7 @@ async fn beat(heartbeat: watch::Sender<Instant>, report: watch::Sender<Report>) 
             // Watchers may have seen the replica as blocked.
             report.send_modify(|_| {});
         }
-        sleep(HEARTBEAT_INTERVAL).await;
+        rung_sched::tick(HEARTBEAT_INTERVAL).await;
     }
 }
 

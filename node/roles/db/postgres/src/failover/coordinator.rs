@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rung_proto::NodeId;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::failover::ledger::{Entry, Ledger, Place, Term};
@@ -55,6 +56,11 @@ pub trait Group: Send + Sync + 'static {
 
     /// Whether a node's machine says that its process has ended.
     fn is_gone(&self, node: NodeId) -> BoxFuture<'_, bool>;
+
+    /// This node and its replica's report, if changes of that can be awaited.
+    fn local_report(&self) -> Option<(NodeId, watch::Receiver<Report>)> {
+        None
+    }
 }
 
 /// What the primary says. If it says nothing, whether it is gone for certain.
@@ -267,7 +273,6 @@ mod tests {
     use std::sync::Arc;
 
     use rung_runtime::{Actors, Supervisor};
-    use tokio::sync::watch;
 
     use super::*;
 

@@ -70,7 +70,8 @@ impl Lease {
         let mut over = Duration::ZERO;
         while over < patience {
             let pause = WATCH.min(patience);
-            sleep(pause).await;
+            // All sessions of a thread share this wakeup.
+            tokio::time::sleep_until(rung_sched::tick_within(pause)).await;
             over = if self.holds() { Duration::ZERO } else { over + pause };
         }
     }

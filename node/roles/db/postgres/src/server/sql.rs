@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rung_runtime::Task;
+use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{Client, NoTls, Row, SimpleQueryMessage, Statement};
 
 use crate::server::home::Home;
 use crate::server::probe::PROBE;
@@ -27,6 +28,8 @@ pub struct Admin {
     _connection: Task<()>,
     /// Questions without an answer, also those that nobody waits for any more.
     open: AtomicU32,
+    primary_poll: OnceCell<Statement>,
+    standby_poll: OnceCell<Statement>,
 }
 
 impl Admin {
@@ -70,7 +73,8 @@ impl Admin {
             // Whoever asks next is told.
             let _ = connection.await;
         });
-        Ok(Self { client, _connection: connection, open: AtomicU32::new(0) })
+        let (open, primary_poll, standby_poll) = Default::default();
+        Ok(Self { client, _connection: connection, open, primary_poll, standby_poll })
     }
 
     /// Whether the next question is answered at once.
@@ -177,18 +181,39 @@ impl Admin {
         Ok(self.ask(query).await?.is_some())
     }
 
-    pub async fn is_replay_paused(&self) -> Result<bool, Problem> {
-        Ok(self.value::<String>("SELECT pg_is_wal_replay_paused()").await? == "t")
-    }
-
     pub async fn is_in_recovery(&self) -> Result<bool, Problem> {
         Ok(self.value::<String>("SELECT pg_is_in_recovery()").await? == "t")
     }
 
-    /// Whether a standby gets its primary's log.
-    pub async fn is_streaming(&self) -> Result<bool, Problem> {
-        let streams = "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'";
-        Ok(self.value::<u32>(streams).await? > 0)
+    /// A standby's replayed position, whether it streams WAL, and whether its replay is paused.
+    pub(crate) async fn poll_standby(&self) -> Result<(u64, bool, bool), Problem> {
+        let query = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8, \
+            EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'), \
+            pg_is_wal_replay_paused()";
+        let (position, row) = self.poll(&self.standby_poll, query).await?;
+        Ok((position, row.get(1), row.get(2)))
+    }
+
+    /// A primary's position, and [`Self::unconfirmed`].
+    pub(crate) async fn poll_primary(&self, needed: usize) -> Result<(u64, Option<u64>), Problem> {
+        let query = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8, \
+            EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep')";
+        let (position, row) = self.poll(&self.primary_poll, query).await?;
+        let is_waiting: bool = row.get(1);
+        Ok((position, if is_waiting { self.unconfirmed(needed).await? } else { None }))
+    }
+
+    /// Runs a query that is prepared once, and whose first column is a WAL position.
+    async fn poll(&self, cache: &OnceCell<Statement>, query: &str) -> Result<(u64, Row), Problem> {
+        let run = async {
+            let statement = cache.get_or_try_init(|| self.client.prepare(query)).await?;
+            let row = self.client.query_one(statement, &[]).await?;
+            Ok::<_, tokio_postgres::Error>((row.try_get::<_, i64>(0)? as u64, row))
+        };
+        self.open.fetch_add(1, Ordering::Relaxed);
+        let result = timeout(PATIENCE, Box::pin(run)).await.map_err(|_| hangs())?;
+        self.open.fetch_sub(1, Ordering::Relaxed);
+        result.map_err(|error| described(&error))
     }
 
     /// How many sessions clients have, and in how many of them something is under way.

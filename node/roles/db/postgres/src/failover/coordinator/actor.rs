@@ -17,6 +17,9 @@ use crate::failover::backoff::FailoverBackoff;
 use crate::failover::ledger::{Entry, Ledger, Term};
 use crate::failover::protocol::{Doing, Report};
 
+/// A healthy primary on this node announces its changes. Polls only detect a blocked thread.
+const LOCAL_POLL: Duration = Duration::from_millis(250);
+
 /// The inputs and the output of a coordinator.
 #[derive(Clone)]
 pub struct CoordinatorConfig {
@@ -37,6 +40,10 @@ pub fn coordinator(config: CoordinatorConfig) -> ChildSpec {
     let create = move |cx: &Context<CoordinatorMessage>| {
         cx.watch(config.is_leader.clone(), || CoordinatorMessage::LeadershipChanged);
         cx.watch(config.ledger.clone(), || CoordinatorMessage::Poll);
+        cx.watch(config.preferred.clone(), || CoordinatorMessage::Poll);
+        if let Some((_, report)) = config.group.local_report() {
+            cx.watch(report, || CoordinatorMessage::Poll);
+        }
         cx.notify(CoordinatorMessage::LeadershipChanged);
         Coordinator {
             config: config.clone(),
@@ -117,6 +124,7 @@ impl Coordinator {
         let (report, is_gone) = look_at(&*group, term.node).await;
         self.config.primary.send_replace(report.clone().unwrap_or_default());
         let must_move = |it: &Report| it.is_full || it.is_damaged || it.defect.is_some();
+        let mut delay = LOOK;
         match report.as_ref().map(|report| (&report.doing, must_move(report))) {
             Some((Doing::Promoted { term: number, fork }, _)) if *number == term.number => {
                 self.last_healthy = Instant::now();
@@ -132,6 +140,10 @@ impl Coordinator {
                 if has_switched {
                     return Duration::ZERO;
                 }
+                let stays = self.config.preferred.borrow().is_none_or(|node| node == term.node);
+                if stays && !must_move && group.local_report().is_some_and(|it| it.0 == term.node) {
+                    delay = LOCAL_POLL;
+                }
             }
             // Another primary would have to wait for the same replicas.
             Some((Doing::Waits { term: number }, _)) if *number == term.number => {
@@ -145,7 +157,7 @@ impl Coordinator {
             self.recall_at = (!is_done).then(|| Instant::now() + RECALL);
         }
         self.fail_over_if_due(&ledger, term, report, is_gone).await;
-        if term.fork.is_some() { LOOK } else { LOOK_SOON }
+        if term.fork.is_some() { delay } else { LOOK_SOON }
     }
 
     /// Moves a primary to the preferred node, or off a full or bad disk. Returns whether it did.

@@ -33,7 +33,7 @@ pub async fn watch_defects(
 ) -> Infallible {
     let (mut inside, mut missing, mut checked) = (None, None, None);
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        rung_sched::tick(INTERVAL).await;
         if inside.as_ref().is_none_or(Admin::is_closed) {
             inside = Admin::in_database(&home.run(), database).await.ok();
         }

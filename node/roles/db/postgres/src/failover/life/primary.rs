@@ -107,10 +107,9 @@ impl Life {
                 let sample = async {
                     let is_migrating = config.settings.borrow().is_migrating;
                     let blocker = locks.poll(&admin, is_migrating).await;
-                    let position = admin.position().await?;
-                    Ok((position, admin.unconfirmed(wanted.len() / 2).await?, blocker))
+                    Ok((admin.poll_primary(wanted.len() / 2).await?, blocker))
                 };
-                let (position, unconfirmed, blocker) = unless_hung(sample).await?;
+                let ((position, unconfirmed), blocker) = unless_hung(sample).await?;
                 extensions::follow_machine(&home, &admin).await;
                 let loaded = tuning.reload(&home, &admin, &started, Mode::Primary).await;
                 if tuning.is_restart_due(loaded.as_ref()) {
@@ -134,7 +133,7 @@ impl Life {
                     changed = voters.changed() => {
                         changed.map_err(|_| Problem::new("the Raft group has stopped"))?;
                     }
-                    () = sleep(LOOK) => {}
+                    () = rung_sched::tick(LOOK) => {}
                 }
             }
         };
@@ -175,7 +174,7 @@ fn may_resign(report: &Report, resigned: Option<Instant>) -> bool {
 /// Returns when a new connection hangs. A refusal, as at `max_connections`, does not count.
 async fn until_unreachable(home: &Home, report: &watch::Sender<Report>, resigned: Option<Instant>) {
     loop {
-        sleep(CONNECT_INTERVAL).await;
+        rung_sched::tick(CONNECT_INTERVAL).await;
         let may = may_resign(&report.borrow(), resigned);
         if may && timeout(rung_sched::stretch(CONNECT_TIMEOUT), Admin::connect(home)).await.is_err()
         {

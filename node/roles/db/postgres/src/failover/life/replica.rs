@@ -90,11 +90,10 @@ impl Life {
         }
         let replays = async {
             loop {
-                let position = admin.replayed().await?;
-                let is_streaming = admin.is_streaming().await?;
+                let (position, is_streaming, is_paused) = admin.poll_standby().await?;
                 health.observe(position, is_streaming);
                 // PostgreSQL pauses replay when the primary has higher limits than the standby.
-                let is_paused = position == stall.position && admin.is_replay_paused().await?;
+                let is_paused = position == stall.position && is_paused;
                 if is_paused && started.is_below_primary(&home).await {
                     return Ok(());
                 }
@@ -129,7 +128,7 @@ impl Life {
                 }
                 say(report, Report { settings: loaded, ..following });
                 stall.unchanged_for += LOOK;
-                sleep(LOOK).await;
+                rung_sched::tick(LOOK).await;
             }
         };
         let ended = tokio::select! {

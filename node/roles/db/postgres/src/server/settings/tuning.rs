@@ -182,7 +182,7 @@ pub async fn follow_limits(database: String, mut wanted: watch::Receiver<ServerS
         let (database, limits) = (database.clone(), wanted.borrow().limits);
         let apply = move || Cgroups::get().limit_database(&database, limits);
         let _ = tokio::task::spawn_blocking(apply).await;
-        tokio::time::sleep(LIMITS_INTERVAL).await;
+        rung_sched::tick(LIMITS_INTERVAL).await;
     }
 }
 
