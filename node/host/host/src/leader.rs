@@ -78,7 +78,7 @@ impl Actor for Leader {
                     Some(group) => self.reconcile(&group, cx).await,
                     None => false,
                 };
-                self.timer.set_at_most(if is_quiet {
+                self.timer.set_tick(if is_quiet {
                     Duration::from_millis(QUIET_INTERVAL_MS)
                 } else {
                     INTERVAL

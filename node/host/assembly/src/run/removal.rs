@@ -73,7 +73,7 @@ pub(crate) async fn run(host: Arc<Host>) -> TaskResult {
 }
 
 async fn probe_missing_peers(host: &Host) {
-    tokio::time::sleep(PROBE_INTERVAL).await;
+    rung_sched::tick(PROBE_INTERVAL).await;
     let mut peers: BTreeMap<_, _> =
         host.control.state().nodes.values().map(|it| (it.id, it.mesh)).collect();
     for member in host.membership.view().active() {
