@@ -64,6 +64,7 @@ pub fn request(change: Change) -> ChangeRequest {
         token_hash: None,
         source: None,
         adopt: None,
+        guard: None,
     }
 }
 

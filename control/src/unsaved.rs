@@ -1,8 +1,10 @@
 //! Protects the files that an app has written outside its volume and shared directories.
 
 use rung_api::soft::UnsavedFiles;
-use rung_api::{ChangeAnswer, ChangeRequest, Finding};
+use rung_api::{ChangeAnswer, ChangeRequest, DataGuard, Finding};
 use rung_bundle::Manifest;
+use rung_bundle::manifest::PlannedMount;
+use rung_bundle::manifest::project::STAGING;
 use rung_proto::{Code, Failure};
 
 use crate::args::UnsavedOptions;
@@ -30,11 +32,12 @@ pub async fn protect(
     screen: &Screen,
     client: &Client,
     manifest: &Manifest,
+    mounts: Vec<PlannedMount>,
     options: &UnsavedOptions,
     request: &mut ChangeRequest,
 ) -> Result<(), Failure> {
     let (app, choice) = (&manifest.name, options.adopt.as_deref());
-    let dirs: &[String] = if choice == Some("none") { &[] } else { manifest.volume_dirs() };
+    let dirs = if choice == Some("none") { Vec::new() } else { mounts };
     let path = format!("/api/v1/roles/web/unsaved/{}", encode(app));
     let reports: Vec<UnsavedFiles> = match client.query(&path, &dirs).await {
         // An older node lacks the endpoint, and the deploy itself reports a missing right.
@@ -58,6 +61,10 @@ pub async fn protect(
     } else if !lost.is_empty() {
         warn(screen, client, app).await;
     }
+    // Only the leader knows which services restart.
+    let unsaved = lost.iter().filter_map(|it| service_with_data(it, manifest)).collect();
+    request.guard =
+        Some(Box::new(DataGuard { accept_data_loss: options.accept_data_loss, unsaved }));
     let is_strict = manifest.release.as_ref().is_some_and(|it| it.check == Some(true));
     let data = lost.iter().find(|it| it.has_data && is_strict && !options.accept_data_loss);
     let Some(data) = data else { return Ok(()) };
@@ -68,6 +75,17 @@ pub async fn protect(
     Err(Failure::new(Code::DataLoss, format!("this deploy would discard data of {app}"))
         .because(format!("it wrote outside a volume: {}", data.examples.join(", ")))
         .next("add their directory to `[volume] dirs`, or deploy with --accept-data-loss"))
+}
+
+/// The name of a Compose service and some of its files, if they hold data.
+fn service_with_data(files: &UnsavedFiles, manifest: &Manifest) -> Option<(String, String)> {
+    let service = UnsavedFiles::service_of(&files.id)?;
+    let mut paths = if files.has_data { files.examples.clone() } else { Vec::new() };
+    if files.examples.iter().any(|it| it.starts_with(STAGING)) {
+        let writable = manifest.declared().into_iter().flat_map(|it| &it.writable_files);
+        paths.extend(writable.filter(|it| it.0 == service).map(|it| it.1.clone()));
+    }
+    (!paths.is_empty()).then(|| (service.to_owned(), paths.join(", ")))
 }
 
 /// The files of different instances are never merged.

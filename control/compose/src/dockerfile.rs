@@ -1,6 +1,6 @@
 //! What a Dockerfile declares about running its image. Base images are not consulted.
 
-use crate::interpolate::{Unset, Variables, interpolate};
+use crate::interpolate::{Lookups, Variables, interpolate};
 use crate::text::{groups, is, join};
 
 const MAX_INSTRUCTIONS: usize = 2000;
@@ -40,7 +40,7 @@ impl Stage {
             let words = list.clone().or_else(|| shlex::split(rest)).into_iter().flatten();
             let words: Vec<_> = words
                 .take(MAX_ENTRIES)
-                .map(|it| interpolate(&it, &known, &mut Unset::new()).unwrap_or(it))
+                .map(|it| interpolate(&it, &known, &mut Lookups::default()).unwrap_or(it))
                 .collect();
             let pairs = words.iter().filter_map(|it| it.split_once('='));
             let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));

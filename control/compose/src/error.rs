@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_bundle::build::PlanError;
+use rung_bundle::manifest::project::Declared;
 use serde::Serialize;
 
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +23,11 @@ pub struct Findings {
     pub warnings: BTreeSet<String>,
     /// What cannot be honored and why, by the name that `[compose] accept` takes.
     pub unsupported: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub declared: Declared,
+    /// The files from which services get variables or secrets.
+    #[serde(skip)]
+    pub secret_files: BTreeSet<String>,
 }
 
 impl Findings {

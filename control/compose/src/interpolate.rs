@@ -11,8 +11,22 @@ const MAX_DEPTH: usize = 16;
 
 pub type Variables = BTreeMap<String, String>;
 
-/// The variables that were replaced by nothing.
-pub type Unset = BTreeSet<String>;
+/// The variables that were read.
+#[derive(Default)]
+pub struct Lookups {
+    /// Those that were replaced by nothing.
+    pub unset: BTreeSet<String>,
+    /// Whether each had a value. One that is set to an empty string is not listed.
+    pub supplied: BTreeMap<String, bool>,
+}
+
+impl Lookups {
+    pub fn record(&mut self, name: &str, value: Option<&String>) {
+        if value.is_none_or(|it| !it.is_empty()) {
+            *self.supplied.entry(name.to_owned()).or_insert(true) &= value.is_some();
+        }
+    }
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
@@ -25,17 +39,17 @@ pub enum Problem {
 pub fn interpolate(
     mut text: &str,
     variables: &Variables,
-    unset: &mut Unset,
+    lookups: &mut Lookups,
 ) -> Result<String, Problem> {
-    expand(&mut text, variables, Some(unset), 0)
+    expand(&mut text, variables, Some(lookups), 0)
 }
 
-/// Consumes all of `rest`, or within braces up to the closing one. `unset` is absent if the result
+/// Consumes all of `rest`, or within braces up to the closing one. `lookups` is absent if the result
 /// is not used.
 fn expand(
     rest: &mut &str,
     variables: &Variables,
-    mut unset: Option<&mut Unset>,
+    mut lookups: Option<&mut Lookups>,
     depth: usize,
 ) -> Result<String, Problem> {
     let (mut out, mut braces) = (String::new(), 0);
@@ -51,20 +65,24 @@ fn expand(
         } else if let Some([whole, bare, braced]) = groups(r"^(([a-z_]\w*)|\{([a-z_]\w*)\})", rest)
         {
             let name = bare.max(braced);
-            match (variables.get(name), &mut unset) {
+            lookups.iter_mut().for_each(|it| it.record(name, variables.get(name)));
+            match (variables.get(name), &mut lookups) {
                 (Some(value), _) => out += value,
-                (None, unset) => unset.iter_mut().for_each(|it| it.extend([name.to_owned()])),
+                (None, lookups) => {
+                    lookups.iter_mut().for_each(|it| it.unset.extend([name.to_owned()]))
+                }
             }
             *rest = &rest[whole.len()..];
         } else if rest.starts_with('{') {
             let [name, colon, operator] =
                 groups(r"^\{([a-z_]\w*)(:?)([-+?])", rest).ok_or(Problem::Malformed)?;
             *rest = &rest[2 + name.len() + colon.len()..];
+            lookups.iter_mut().for_each(|it| it.record(name, variables.get(name)));
             let value = variables.get(name).filter(|it| colon.is_empty() || !it.is_empty());
             let is_used = (operator == "+") == value.is_some();
             let word =
-                expand(rest, variables, unset.as_deref_mut().filter(|_| is_used), depth + 1)?;
-            if operator == "?" && is_used && unset.is_some() {
+                expand(rest, variables, lookups.as_deref_mut().filter(|_| is_used), depth + 1)?;
+            if operator == "?" && is_used && lookups.is_some() {
                 return Err(Problem::Required(name.to_owned(), word));
             }
             out += if is_used { &word } else { value.map_or("", String::as_str) };
@@ -81,7 +99,7 @@ pub fn env_file(
     path: &str,
     text: &str,
     outer: &Variables,
-    unset: &mut Unset,
+    lookups: &mut Lookups,
 ) -> Result<Variables, Error> {
     let entry = r#"^(#.*|(?:export +)?([\w.-]+)[ \t]*(?:([=:])[ \t]*(?:'((?:\\'|[^'])*)'.*|"((?s:\\.|[^"\\])*)".*|([^'"\s].*))?)?)(?:\n|$)"#;
     let (mut own, mut known, mut rest) = (Variables::new(), outer.clone(), text.trim_start());
@@ -98,7 +116,7 @@ pub fn env_file(
         let written = double.split(r"\\").map(unescape).collect::<Vec<_>>().join("\\")
             + plain.split(" #").next().unwrap_or_default().trim_end();
         let value = single.replace(r"\'", "'")
-            + &interpolate(&written, &known, unset).map_err(|it| error(&it.to_string()))?;
+            + &interpolate(&written, &known, lookups).map_err(|it| error(&it.to_string()))?;
         if let Some(value) = if equals.is_empty() { outer.get(name).cloned() } else { Some(value) }
         {
             known.insert(name.to_owned(), outer.get(name).unwrap_or(&value).clone());

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::error::{Error, Findings, invalid};
 use crate::forms::normalize;
-use crate::interpolate::{Unset, Variables, env_file};
+use crate::interpolate::{Lookups, Variables, env_file};
 use crate::settings::Settings;
 use crate::spec::{Document, Service, effective};
 use crate::text::{entries, is, items, join, split, string, strings};
@@ -35,7 +35,10 @@ impl Input<'_> {
         };
         let mut shell = self.shell.clone();
         shell.insert("PWD".to_owned(), self.folder.clone());
-        Ok(env_file(&path, &text, &shell, &mut Unset::new())?.into_iter().chain(shell).collect())
+        Ok(env_file(&path, &text, &shell, &mut Lookups::default())?
+            .into_iter()
+            .chain(shell)
+            .collect())
     }
 }
 
@@ -49,15 +52,19 @@ pub struct Project {
 struct Loader<'a> {
     source: &'a dyn Source,
     variables: Variables,
-    unset: Unset,
+    lookups: Lookups,
     reads: usize,
 }
 
 pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Result<Project, Error> {
     let first = settings.files.first().ok_or_else(|| invalid("[compose]", "`files` is empty"))?;
     let (source, directory) = (input.source, split(first).0);
-    let mut loader =
-        Loader { source, variables: input.variables(directory)?, unset: Unset::new(), reads: 0 };
+    let mut loader = Loader {
+        source,
+        variables: input.variables(directory)?,
+        lookups: Lookups::default(),
+        reads: 0,
+    };
     let name = loader.name(&settings.files, &join(&input.folder, directory))?;
     let mut merged = loader.project(&settings.files, 0)?;
     remove_tags(&mut merged);
@@ -66,8 +73,11 @@ pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Resu
         all.remove("services")
     });
     let mut document: Document = serde_json::from_value(merged).map_err(|it| invalid(first, it))?;
-    let listed = loader.variables.get("COMPOSE_PROFILES").cloned().unwrap_or_default();
-    let profiles = if settings.profiles.is_empty() { listed } else { settings.profiles.join(",") };
+    let profiles = if settings.profiles.is_empty() {
+        loader.variable("COMPOSE_PROFILES").unwrap_or_default()
+    } else {
+        settings.profiles.join(",")
+    };
     for (name, keys) in entries(&services.unwrap_or_default()) {
         let mut service: Service =
             serde_json::from_value(keys.clone()).map_err(|it| invalid(name, it))?;
@@ -75,6 +85,12 @@ pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Resu
             |it: &String| profiles.split(',').any(|active| [it, "*"].contains(&active.trim()));
         if service.profiles.is_empty() || service.profiles.iter().any(is_active) {
             loader.complete(&mut service, directory, &input.folder)?;
+            let secrets = service
+                .secrets
+                .iter()
+                .filter_map(|it| document.secrets.get(&it.source)?.file.as_ref());
+            let files = service.env_file.iter().map(|it| &it.path).chain(secrets);
+            findings.secret_files.extend(files.filter(|it| source.has(it)).cloned());
             document.services.insert(name.clone(), service);
         }
     }
@@ -84,20 +100,32 @@ pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Resu
     for it in document.secrets.values_mut().chain(document.configs.values_mut()) {
         let file =
             it.file.as_ref().and_then(|path| String::from_utf8(source.read(path).ok()??).ok());
-        let variable = it.environment.as_ref().and_then(|name| loader.variables.get(name).cloned());
+        let variable = it.environment.as_ref().and_then(|name| loader.variable(name));
         it.content = it.content.take().or(file).or(variable);
     }
     for key in effective(&document.unknown, "include name version") {
         findings.refuse("compose", key, "this key is not supported");
     }
-    loader
-        .unset
-        .iter()
-        .for_each(|name| findings.warn(name, "it is not set, and becomes an empty string"));
+    let Lookups { unset, supplied } = loader.lookups;
+    unset.iter().for_each(|name| findings.warn(name, "it is not set, and becomes an empty string"));
+    let is_from_file = |name: &String| {
+        loader.variables.contains_key(name)
+            && !input.shell.contains_key(name)
+            && !is("^(PWD$|COMPOSE_)", name)
+    };
+    if input.env_file.is_none() && supplied.keys().any(is_from_file) {
+        findings.secret_files.insert(join(directory, ".env"));
+    }
+    findings.declared.inputs = supplied;
     Ok(Project { name, document })
 }
 
 impl Loader<'_> {
+    fn variable(&mut self, name: &str) -> Option<String> {
+        self.lookups.record(name, self.variables.get(name));
+        self.variables.get(name).cloned()
+    }
+
     /// Determines `COMPOSE_PROJECT_NAME`, which the files can both set and use.
     fn name(&mut self, files: &[String], directory: &str) -> Result<String, Error> {
         let (key, mut name) = ("COMPOSE_PROJECT_NAME".to_owned(), split(directory).1.to_owned());
@@ -120,7 +148,7 @@ impl Loader<'_> {
             return Err(invalid(path, "`extends` or `include` is circular or too deep"));
         }
         let text = self.source.text(path)?.ok_or_else(|| invalid(path, "there is no such file"))?;
-        yaml::parse(path, &text, &self.variables, &mut self.unset)
+        yaml::parse(path, &text, &self.variables, &mut self.lookups)
     }
 
     fn project(&mut self, files: &[String], depth: usize) -> Result<Value, Error> {
@@ -136,7 +164,7 @@ impl Loader<'_> {
                 let outer = self.variables.clone();
                 let defaults = join(split(&paths[0]).0, ".env");
                 let text = self.source.text(&defaults)?.unwrap_or_default();
-                self.variables = env_file(&defaults, &text, &outer, &mut self.unset)?;
+                self.variables = env_file(&defaults, &text, &outer, &mut self.lookups)?;
                 self.variables.extend(outer.clone());
                 merge(&mut all, self.project(&paths, depth + 1)?);
                 self.variables = outer;
@@ -194,10 +222,9 @@ impl Loader<'_> {
     ) -> Result<(), Error> {
         let mut from_files = Variables::new();
         for file in &service.env_file {
-            let text = self
-                .source
-                .text(&file.path)?
-                .or(file.required.filter(|it| !it.0).map(|_| String::new()));
+            let text = self.source.text(&file.path)?;
+            self.lookups.record(&format!("./{}", file.path), text.as_ref());
+            let text = text.or(file.required.filter(|it| !it.0).map(|_| String::new()));
             let text = text.ok_or_else(|| {
                 invalid(&file.path, "`env_file` names it, but there is no such file")
             })?;
@@ -208,14 +235,14 @@ impl Loader<'_> {
                 );
             } else {
                 let known = from_files.clone().into_iter().chain(self.variables.clone()).collect();
-                from_files.extend(env_file(&file.path, &text, &known, &mut self.unset)?);
+                from_files.extend(env_file(&file.path, &text, &known, &mut self.lookups)?);
             }
         }
         let arguments = service.build.iter_mut().flat_map(|it| &mut it.args);
         for (name, value) in
             service.environment.iter_mut().chain(arguments).filter(|it| it.1.is_none())
         {
-            *value = self.variables.get(name).cloned();
+            *value = self.variable(name);
         }
         for (name, value) in from_files {
             service.environment.entry(name).or_insert(Some(value));

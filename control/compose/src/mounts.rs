@@ -1,7 +1,7 @@
 //! A service's volumes, bind mounts, secrets and configs.
 
 use rung_bundle::build::Source;
-use rung_bundle::manifest::project::{Mount, MountSource, STAGING};
+use rung_bundle::manifest::project::{Mount, MountSource, NAMED_VOLUMES, STAGING};
 
 use crate::error::{Error, Findings, invalid};
 use crate::load::Project;
@@ -35,13 +35,19 @@ impl Mounter<'_> {
                     self.findings.warn(self.name, "the node's time zone is not mounted; set TZ");
                     continue;
                 }
-                "bind" => self.bind(mount),
+                "bind" => self.bind(target, mount),
                 "tmpfs" => Ok(tmpfs(mount.tmpfs.size)),
                 other => Err(format!("mounts of type {other} are not supported")),
             };
             match source {
                 Ok(source) => self.add(target, source, mount.read_only.0),
-                Err(why) => self.findings.refuse(self.name, &format!("volumes.{target}"), why),
+                Err(why) => {
+                    self.findings.refuse(self.name, &format!("volumes.{target}"), why);
+                    self.findings
+                        .declared
+                        .omitted_mounts
+                        .insert((self.name.to_owned(), join("/", target)));
+                }
             }
         }
         for entry in &spec.tmpfs {
@@ -89,7 +95,15 @@ impl Mounter<'_> {
                 "it is external or has a driver, and would be a new, empty volume",
             );
         }
-        let dir = join(&format!("/volumes/{}", mount.source), &mount.volume.subpath);
+        // The default name is PROJECT_KEY, and the project's name can differ between checkouts.
+        let (key, project) = (&mount.source, self.project.name.as_str());
+        let identities = declared.name.map_or(vec![format!("_{key}")], |name| {
+            let default =
+                name.strip_prefix(project).filter(|it| it.starts_with('_')).map(str::to_owned);
+            [format!("{key}={name}"), name].into_iter().chain(default).collect()
+        });
+        self.findings.declared.volumes.insert(key.clone(), identities);
+        let dir = join(&format!("{NAMED_VOLUMES}{key}"), &mount.volume.subpath);
         Ok(self.service.volume(dir, (!mount.volume.nocopy.0).then(|| target.to_owned())))
     }
 
@@ -99,11 +113,16 @@ impl Mounter<'_> {
             && self.source.list(path).iter().all(|it| is(r"^\.(git)?(keep|ignore)$", it))
     }
 
-    /// Fails if the files do not show whether the path holds configuration or data.
-    fn form(&self, path: &str) -> Result<PathForm, String> {
+    fn chosen_form(&self, path: &str) -> Option<PathForm> {
         let chosen = self.settings.paths.iter().map(|(key, form)| (join("", key), *form));
         let chosen =
             chosen.filter(|(key, _)| key == path || !key.is_empty() && is_within(path, key));
+        chosen.max_by_key(|(key, _)| key.len()).map(|(_, form)| form)
+    }
+
+    /// Fails if the files do not show whether the path holds configuration or data. The leader
+    /// decides on a writable text file, which a deployed project may already have as a copy.
+    fn form(&self, path: &str) -> Result<PathForm, String> {
         let mut all = self.project.document.services.values().flat_map(|it| it.volumes.values());
         let is_written =
             all.any(|it| it.r#type == "bind" && !it.read_only.0 && is_within(&it.source, path));
@@ -113,8 +132,8 @@ impl Mounter<'_> {
                 if path.is_empty() { "." } else { path }
             )
         };
-        match chosen.max_by_key(|(key, _)| key.len()) {
-            Some((_, form)) => Ok(form),
+        match self.chosen_form(path) {
+            Some(form) => Ok(form),
             None if is(r"^/(dev|proc|sys|run|var/run|lib)(/|$)", path) => {
                 Err(format!("containers cannot mount the node's {path}"))
             }
@@ -132,10 +151,18 @@ impl Mounter<'_> {
         }
     }
 
-    fn bind(&mut self, mount: &spec::Mount) -> Result<MountSource, String> {
+    fn bind(&mut self, target: &str, mount: &spec::Mount) -> Result<MountSource, String> {
         let (path, form) = (&mount.source, self.form(&mount.source)?);
         if form == PathForm::Copy {
-            if !mount.read_only.0 {
+            if !mount.read_only.0 && self.chosen_form(path).is_none() {
+                let advice =
+                    "add :ro, mount its directory, or set it to \"copy\" in [compose.paths]";
+                self.findings.warn(self.name, format!("./{path} would lose its changes, so a new mount of it stops the deploy; {advice}"));
+                self.findings
+                    .declared
+                    .writable_files
+                    .insert((self.name.to_owned(), join("/", target)));
+            } else if !mount.read_only.0 {
                 self.findings.warn(self.name, format!("./{path} is copied, so what the service writes to it is lost; add :ro if it only reads"));
             }
             return Ok(MountSource::Image(self.copy(path)));

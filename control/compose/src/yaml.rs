@@ -7,7 +7,7 @@ use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
 use crate::error::{Error, invalid};
-use crate::interpolate::{Unset, Variables, interpolate};
+use crate::interpolate::{Lookups, Variables, interpolate};
 use crate::text::{entries, groups, is, items, string};
 
 const MAX_DEPTH: usize = 32;
@@ -20,7 +20,7 @@ struct Reader<'a> {
     path: &'a str,
     line: usize,
     variables: &'a Variables,
-    unset: &'a mut Unset,
+    lookups: &'a mut Lookups,
     anchors: BTreeMap<usize, (Value, usize)>,
     bytes: usize,
 }
@@ -30,10 +30,10 @@ pub fn parse(
     path: &str,
     text: &str,
     variables: &Variables,
-    unset: &mut Unset,
+    lookups: &mut Lookups,
 ) -> Result<Value, Error> {
     let (parser, anchors) = (Parser::new_from_str(text), BTreeMap::new());
-    let mut reader = Reader { parser, path, line: 1, variables, unset, anchors, bytes: 0 };
+    let mut reader = Reader { parser, path, line: 1, variables, lookups, anchors, bytes: 0 };
     match (reader.node(0)?, reader.node(0)?) {
         (Some((document @ Value::Object(_), _)), None) => Ok(document),
         (None, _) => Ok(Map::new().into()),
@@ -80,7 +80,7 @@ impl Reader<'_> {
                         text.to_lowercase().into()
                     }
                     TScalarStyle::Plain if let Some(number) = number(&text) => number.into(),
-                    _ => interpolate(&text, self.variables, self.unset)
+                    _ => interpolate(&text, self.variables, self.lookups)
                         .map_err(|it| self.error(&it.to_string()))?
                         .into(),
                 };

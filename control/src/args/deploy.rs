@@ -61,7 +61,7 @@ pub struct Variant {
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct UnsavedOptions {
-    /// With `check = true`: discard a database or uploads that the app wrote outside a volume
+    /// Deploy even if the app would no longer find its data, or lose a variable of its Compose files
     #[arg(long)]
     pub accept_data_loss: bool,
     /// The instance whose files a new volume starts with, if several have some

@@ -11,6 +11,7 @@ use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
 use rung_api::{Change, ReleaseSource};
+use rung_bundle::manifest::PlannedMount;
 use rung_bundle::{Build, Limits, Packed};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
@@ -70,8 +71,16 @@ async fn deploy_app(
     };
     let mut request = crate::mutation::request(change);
     request.source = Some(Box::new(source));
-    Box::pin(crate::unsaved::protect(screen, client, &packed.manifest, &unsaved, &mut request))
-        .await?;
+    let mounts = packed.manifest.volume_dirs().iter().cloned().map(PlannedMount::App).collect();
+    Box::pin(crate::unsaved::protect(
+        screen,
+        client,
+        &packed.manifest,
+        mounts,
+        &unsaved,
+        &mut request,
+    ))
+    .await?;
     let deploy = supersede::run(screen, client, &packed.manifest.name, request, &options);
     let exit = closed_ports::warn_during(screen, client, Box::pin(deploy)).await?;
     if matches!(exit, Exit::Done) && !options.dry_run && !packed.manifest.workers.is_empty() {

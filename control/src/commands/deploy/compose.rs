@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rung_api::{Change, ReleaseSource};
 use rung_bundle::build::Folder;
-use rung_bundle::manifest::FILE_NAME;
 use rung_bundle::manifest::project::Project;
+use rung_bundle::manifest::{FILE_NAME, PlannedMount};
 use rung_bundle::{Packed, parse_manifest};
 use rung_compose::{Input, Resolved, Settings};
 use rung_image::Mode;
@@ -67,7 +67,35 @@ impl Deploy {
         let env_file = arguments.env_file.as_deref().map(read).transpose()?;
         let resolved = rung_compose::resolve(&input(&Folder(&folder), env_file), &settings)
             .map_err(invalid)?;
-        Ok(Some(Self { folder, table, settings, resolved }))
+        let deploy = Self { folder, table, settings, resolved };
+        if arguments.variant.name.is_some() {
+            deploy.refuse_shared_secrets(arguments.env_file.as_deref())?;
+        }
+        Ok(Some(deploy))
+    }
+
+    /// Refuses to give another app the files of secrets that the project reads without --env-file.
+    fn refuse_shared_secrets(&self, env_file: Option<&Path>) -> Result<(), Failure> {
+        let original =
+            rung_compose::resolve(&input(&Folder(&self.folder), None), &self.settings).ok();
+        let chosen = env_file.and_then(|it| it.canonicalize().ok());
+        let mut shared = self.resolved.findings.secret_files.clone();
+        shared.retain(|path| {
+            let is_accepted = self.settings.accept.contains(&format!("shared.{path}"));
+            original.as_ref().is_none_or(|it| it.findings.secret_files.contains(path))
+                && self.folder.join(path).canonicalize().ok() != chosen
+                && (!is_accepted || Path::new(path).ends_with(".env"))
+        });
+        if shared.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(Code::Usage, "with --as, the app would get the original's secrets")
+            .because(clean(&format!("both read {}", Vec::from_iter(shared).join(", "))))
+            .next(
+                "pass its own variables with --env-file, and let them select its files, as in \
+                 `env_file: ${ENV_FILE:-.env}`; to share a file other than .env, add \
+                 \"shared.PATH\" to [compose] accept",
+            ))
     }
 
     /// Needs neither a cluster nor the images.
@@ -108,6 +136,7 @@ impl Deploy {
                 .collect(),
             stores: stores.clone(),
             routes: routes.clone(),
+            declared: Some(self.resolved.findings.declared.clone()),
         };
         for service in project.services.values_mut().filter(|it| it.layers.is_empty()) {
             service.layers.push(Digest([0; 32]));
@@ -149,9 +178,23 @@ impl Deploy {
         let mut request = mutation::request(Change::DeployWithEnv { bundle, set });
         let commit = crate::commands::releases::commit(&self.folder).await;
         request.source = Some(Box::new(ReleaseSource { commit, image: None }));
-        unsaved::warn(screen, client, app).await;
+        let (mounts, options) = (self.mounts(), &arguments.unsaved);
+        Box::pin(unsaved::protect(screen, client, &manifest, mounts, options, &mut request))
+            .await?;
         let deploy = supersede::run(screen, client, app, request, &arguments.options);
         closed_ports::warn_during(screen, client, Box::pin(deploy)).await
+    }
+
+    fn mounts(&self) -> Vec<PlannedMount> {
+        let mut all = Vec::new();
+        for (name, service) in &self.resolved.services {
+            let is_web = self.settings.web.as_ref().is_some_and(|it| it.0 == *name);
+            all.extend(service.options.mounts.iter().filter_map(|it| {
+                let (target, dir) = (it.target.clone(), service.placement.volume_of(it)?.clone());
+                Some(PlannedMount::Service { name: name.clone(), is_web, target, dir })
+            }));
+        }
+        all
     }
 
     /// Returns the values that the cluster encrypts, by service.

@@ -353,6 +353,19 @@ pub struct ChangeRequest {
     /// For a deploy: the ID of the unsaved files with which new directories of the volume start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<Box<str>>,
+    /// For a deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guard: Option<Box<DataGuard>>,
+}
+
+/// The client's input to the check that stops a deploy from hiding data. Older leaders have no such
+/// check, and ignore it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataGuard {
+    pub accept_data_loss: bool,
+    /// The services that would lose data in a restart, each with examples of its files.
+    pub unsaved: BTreeMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -152,7 +152,7 @@ pub use certificates::{
     CertificateAuthority, CertificateChange, CertificateFiles, CertificateSource, Certificates,
     DomainCertificate, ExternalAccount, IssuedCertificate,
 };
-pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent, Rebalance};
+pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent, DataGuard, Rebalance};
 pub use chaos::{ChaosDone, Fault, FaultRequest};
 pub use cron::{CronJob, FinishedRun};
 pub use databases::{

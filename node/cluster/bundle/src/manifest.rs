@@ -47,7 +47,7 @@ pub use redis::Redis;
 pub use routing::{Balance, Rate, Routing};
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use services::{Service, ServiceLink};
-pub use volume::Volume;
+pub use volume::{PlannedMount, Volume};
 pub use web::{Serve, Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
 

@@ -28,6 +28,7 @@ mod engine_move;
 pub mod generation;
 mod geo;
 mod grow;
+mod guard;
 mod maintenance;
 mod nodes;
 mod operators;
@@ -72,7 +73,15 @@ pub struct Prepared {
     pub verifiers: Verifiers,
     /// The sealed key of a certificate, ACME account, or secrets of a backup target.
     pub secret: Option<crate::state::sealed::Sealed>,
+    /// For a deploy: those of the current release and of the new one.
+    pub executions: Executions,
+    /// See [`rung_api::ChangeRequest`].
+    pub adopt: Option<Box<str>>,
+    pub guard: rung_api::DataGuard,
 }
+
+/// The decrypted settings of Compose services, by the name of their sealed variable.
+pub type Executions = BTreeMap<String, rung_bundle::manifest::project::Execution>;
 
 /// Password verifiers by role, for the credentials that a change may create.
 pub type Verifiers = crate::state::bindings::ByRole;

@@ -14,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rung_api::soft::UnsavedFiles;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::adopt::{AdoptError, adopt};
+pub(crate) use self::adopt::{AdoptError, adopt, has_changes};
 use crate::unsaved::{self, FULL_SCAN, UnsavedScan};
 use crate::{InstanceSpec, folders};
 
@@ -106,7 +106,8 @@ pub fn space(path: &Path) -> io::Result<(u64, u64)> {
 
 /// Records when the process in `private` first became healthy.
 pub(crate) fn mark(private: &Path, spec: &InstanceSpec, healthy_ms: u64) {
-    let (app, name) = (spec.app.clone(), format!("{}.{}.{healthy_ms}", spec.app, spec.id));
+    let (app, mut name) = (spec.app.clone(), format!("{}.{}.{healthy_ms}", spec.app, spec.id));
+    name.extend(spec.service.as_ref().map(|it| format!(".{}", it.name)));
     let record = Record { app, name, is_image: spec.manifest.image.is_some(), healthy_ms };
     let file = File::create_new(private.join(RECORD));
     if let Err(error) = file.and_then(|file| Ok(serde_json::to_writer(file, &record)?))

@@ -61,6 +61,11 @@ impl UnsavedFiles {
     /// The cluster format from which they are retained and adopted.
     pub const FORMAT: u32 = 18;
     pub const RETENTION_DAYS: u64 = 7;
+
+    /// The Compose service in an ID or a name, which is `APP.INSTANCE.TIME[.SERVICE]`.
+    pub fn service_of(id: &str) -> Option<&str> {
+        id.rsplit('/').next()?.splitn(4, '.').nth(3)
+    }
 }
 
 /// The restore of one store on this node, for a step of an operation.

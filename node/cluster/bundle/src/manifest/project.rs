@@ -23,6 +23,8 @@ use crate::archive::check_path;
 
 /// The start of the names of sealed variables. Users cannot set such names.
 pub const SEALED_PREFIX: &str = "RUNG_SERVICE_";
+/// The part of the app's volume that has a directory for each named volume.
+pub const NAMED_VOLUMES: &str = "/volumes/";
 const MAX_TIMEOUT_MS: u64 = 86_400_000;
 
 /// The host names of a service in each of its networks.
@@ -37,6 +39,34 @@ pub struct Project {
     pub stores: BTreeMap<String, Store>,
     /// The service and the port of each domain that does not lead to `[web] port`.
     pub routes: BTreeMap<String, (String, u16)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub declared: Option<Declared>,
+}
+
+/// What the leader must know of the Compose files to protect data. It never restarts a service.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Declared {
+    /// The variables and optional files that they read, and whether each was supplied.
+    pub inputs: BTreeMap<String, bool>,
+    /// The service and the target of each mount that `[compose] accept` drops.
+    pub omitted_mounts: BTreeSet<(String, String)>,
+    /// The same for writable files that `[compose.paths]` does not list. They are copies.
+    pub writable_files: BTreeSet<(String, String)>,
+    /// The identities of each named volume by its key, the most specific one first.
+    pub volumes: BTreeMap<String, Vec<String>>,
+    /// The directory in [`NAMED_VOLUMES`] of each identity, past ones too. The leader sets it.
+    pub directories: BTreeMap<String, String>,
+}
+
+impl Declared {
+    /// The first cluster format that stores it.
+    pub const FORMAT: u32 = 20;
+}
+
+/// The key of the named volume that contains a directory of the app's volume.
+pub fn volume_key(dir: &str) -> Option<&str> {
+    dir.strip_prefix(NAMED_VOLUMES)?.split('/').next()
 }
 
 /// A service that runs as a container.
@@ -92,6 +122,12 @@ impl Service {
         !self.is_task && Self { instances, depends_on, ..self.clone() } == *other
     }
 
+    /// The directory of the app's volume behind one of its mounts.
+    pub fn volume_of(&self, mount: &Mount) -> Option<&String> {
+        let MountSource::Volume { index, .. } = mount.source else { return None };
+        self.volumes.get(index)
+    }
+
     fn is_valid(&self) -> bool {
         let is_path = |it: &String| it.strip_prefix('/').is_some_and(|it| check_path(it).is_ok());
         (1..=Image::MAX_LAYERS).contains(&self.all_layers().count())
@@ -137,6 +173,10 @@ impl Manifest {
     /// See [`Project::service_of`].
     pub fn service_of(&self, process: Option<&str>) -> Option<(&str, &Service)> {
         self.project.as_ref()?.service_of(process)
+    }
+
+    pub fn declared(&self) -> Option<&Declared> {
+        self.project.as_ref()?.declared.as_ref()
     }
 
     pub fn mounts_volume(&self, process: Option<&str>) -> bool {
@@ -224,11 +264,19 @@ impl Manifest {
             };
             self.workers.insert(name.clone(), worker);
         }
-        let dirs = BTreeSet::from_iter(project.services.values().flat_map(|it| it.volumes.clone()));
-        let (dirs, backup_interval_ms) = (Vec::from_iter(dirs), Volume::DEFAULT_BACKUP_INTERVAL_MS);
-        self.volume =
-            (!dirs.is_empty()).then_some(Volume { dirs, backup_interval_ms, adopt: None });
         self.project = Some(Box::new(project));
+        self.derive_volume();
         Ok(())
+    }
+
+    /// Gives a project's volume the directories that its services mount.
+    pub fn derive_volume(&mut self) {
+        let Some(project) = &self.project else { return };
+        let dirs = BTreeSet::from_iter(project.services.values().flat_map(|it| it.volumes.clone()));
+        self.volume = (!dirs.is_empty()).then(|| Volume {
+            dirs: Vec::from_iter(dirs),
+            backup_interval_ms: Volume::DEFAULT_BACKUP_INTERVAL_MS,
+            ..Volume::default()
+        });
     }
 }

@@ -1,5 +1,6 @@
 //! `[volume]`: directories on the disk of one node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rung_duration::HOUR;
@@ -10,7 +11,7 @@ use super::bucket::{self, is_within};
 use super::{Manifest, ManifestError, Reader, milliseconds};
 
 /// The persistent directories of an app. They are not replicated.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Volume {
     /// Without a final slash: relative to the app's folder, or absolute in an image.
     pub dirs: Vec<String>,
@@ -18,6 +19,36 @@ pub struct Volume {
     /// The ID of the unsaved files with which new directories start. The leader sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<Box<str>>,
+    /// In a project: the path among those files for each directory. Since format 20.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub adopted_paths: BTreeMap<String, String>,
+}
+
+/// A directory of the volume in a release that is about to be deployed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum PlannedMount {
+    /// All processes see it at its own path.
+    App(String),
+    /// Since format 20.
+    Service { name: String, is_web: bool, target: String, dir: String },
+}
+
+impl PlannedMount {
+    pub fn dir(&self) -> &str {
+        let (Self::App(dir) | Self::Service { dir, .. }) = self;
+        dir
+    }
+
+    /// Its path for the successor of a service, or of an app that is no project.
+    pub fn target_for(&self, service: Option<&str>) -> Option<&str> {
+        match self {
+            Self::App(dir) => Some(dir),
+            Self::Service { name, is_web, target, .. } => {
+                service.map_or(*is_web, |it| it == name).then_some(target.as_str())
+            }
+        }
+    }
 }
 
 impl Volume {
@@ -76,7 +107,7 @@ pub(super) fn volume(
     Ok(Volume {
         dirs: reader.read(&raw.dirs, |list| dirs(list, manifest))?,
         backup_interval_ms: interval.map_or(Volume::DEFAULT_BACKUP_INTERVAL_MS, milliseconds),
-        adopt: None,
+        ..Volume::default()
     })
 }
 

@@ -297,6 +297,12 @@ impl Attempt<'_> {
             return refuse(Code::NotFound, format!("{name} has no release {release}"));
         };
         let manifest = record.manifest.clone();
+        if let Some(declared) = manifest.declared().filter(|_| release == app.last_release)
+            && let Some(mut volume) = self.machine.state.volumes.get(name).cloned()
+        {
+            volume.directories.clone_from(&declared.directories);
+            self.put(Update::Volume(name.to_owned(), Some(Box::new(volume))));
+        }
         processes::follow(&mut app, &manifest, self.machine.state.format);
         runs::follow_cron_jobs(&mut app, &manifest, self.proposal.at_ms);
         app.current = Some(release);

@@ -1,18 +1,39 @@
 //! The steps of a deploy that moves the files of an instance into a new volume.
 //!
 //! The app stops first, so that the files are final. The release run then fills the volume before
-//! it migrates anything.
+//! it migrates anything. In a project, the first service that mounts a directory fills it.
 
 use rung_api::soft::UnsavedFiles;
 use rung_bundle::Manifest;
+use rung_bundle::manifest::project::Declared;
 use rung_proto::{Code, Failure, NodeId};
 
-use super::STEP_MS;
+use super::{Executions, STEP_MS};
 use crate::state::command::Command;
 use crate::state::operation::{StepRecord, Work};
 use crate::state::{AppRecord, Scale, State};
 
 const MAX_ID_BYTES: usize = 256;
+
+/// Makes the new directories of a release's volume start with the files `id`.
+pub(super) fn request(
+    manifest: &mut Manifest,
+    id: Option<Box<str>>,
+    executions: &Executions,
+    state: &State,
+) {
+    let (Some(volume), Some(id)) = (&mut manifest.volume, id) else { return };
+    if let Some(project) = &manifest.project {
+        let name = UnsavedFiles::service_of(&id).or(project.web.as_deref());
+        let service = name.and_then(|it| project.services.get(it));
+        let Some(service) = service.filter(|_| state.format >= Declared::FORMAT) else { return };
+        for mount in executions.get(&service.sealed).into_iter().flat_map(|it| &it.options.mounts) {
+            let path = service.volume_of(mount).map(|dir| (dir.clone(), mount.target.clone()));
+            volume.adopted_paths.extend(path);
+        }
+    }
+    volume.adopt = Some(id);
+}
 
 /// The node with the files that a release adopts, which must be one of `allowed`.
 pub(super) fn node(
@@ -61,5 +82,5 @@ fn scale(app: &AppRecord, bounds: impl Fn(Option<&str>) -> Scale) -> Vec<Command
         process: process.map(str::to_owned),
         scale: bounds(process),
     };
-    app.processes().filter(|process| !app.is_held(*process)).map(command).collect()
+    app.processes().filter(|it| !app.is_held(*it) && !app.is_task(*it)).map(command).collect()
 }

@@ -2,6 +2,7 @@
 
 use rung_api::ReleaseSource;
 use rung_bundle::Manifest;
+use rung_bundle::manifest::project::Declared;
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
 
@@ -20,11 +21,17 @@ use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
 const MAX_SOURCE_CHARS: usize = 256;
 
 pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<Planned, Failure> {
-    let Prepared { release, env, verifiers, .. } = prepared;
+    let Prepared { release, env, verifiers, executions, adopt, guard, .. } = prepared;
     let mut release =
         release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
     crate::queries::services::resolve_links(&mut release.manifest, state)?;
     crate::queries::containers::settle(&mut release.manifest, state, view);
+    super::projects::locate_volumes(&mut release.manifest, state);
+    adoption::request(&mut release.manifest, adopt, &executions, state);
+    super::guard::check(&release.manifest, &executions, &guard, state, view)?;
+    if let Some(project) = &mut release.manifest.project {
+        project.declared.take_if(|_| state.format < Declared::FORMAT);
+    }
     let (manifest, app) = (&release.manifest, release.manifest.name.clone());
     let existing = state.apps.get(&app);
     if existing.is_some_and(|app| app.removing) {
@@ -61,11 +68,12 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
     let adopting = existing.filter(|_| manifest.adopted_files().is_some());
     steps.extend(adopting.into_iter().flat_map(|app| adoption::stop(app, drain)));
-    let is_checked = state.format >= 16 && manifest.wants_release_check() || adopting.is_some();
+    let fills_volume = adopting.is_some() && manifest.project.is_none();
+    let is_checked = state.format >= 16 && manifest.wants_release_check() || fills_volume;
     if manifest.release_command().is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
     } else if is_checked {
-        let name = if adopting.is_some() { "fill the volume" } else { "check the release" };
+        let name = if fills_volume { "fill the volume" } else { "check the release" };
         steps.push(runs::step(name, &app, number, RunKind::Release));
     }
     steps.extend(adopting.map(|app| adoption::resume(app, number, state)));

@@ -1,7 +1,9 @@
 //! The parts of plans that concern Compose projects.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rung_bundle::Manifest;
-use rung_bundle::manifest::project::Project;
+use rung_bundle::manifest::project::{Declared, NAMED_VOLUMES, Project, volume_key};
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
 
@@ -12,22 +14,51 @@ use crate::state::operation::{StepRecord, Work};
 use crate::state::projects::changed_stateful;
 use crate::state::{AppRecord, State};
 
-/// Refuses a release that would hide a store's data, or give it another version of PostgreSQL.
+/// Beyond this number, the identities of removed volumes are forgotten.
+const MAX_VOLUME_IDENTITIES: usize = 512;
+
+/// Points each named volume to the directory that has its data. That is named after the volume's
+/// first key, which was its only identity before format 20.
+pub(super) fn locate_volumes(manifest: &mut Manifest, state: &State) {
+    let project = manifest.project.as_deref_mut().filter(|_| state.format >= Declared::FORMAT);
+    let Some(Project { services, declared: Some(declared), .. }) = project else { return };
+    let current = state.apps.get(&manifest.name).and_then(AppRecord::current_manifest);
+    let mounted = current.map_or(&[][..], Manifest::volume_dirs);
+    // A restore brings back the releases, but not the volume's record.
+    let stored = state.volumes.get(&manifest.name).map(|it| &it.directories);
+    let released = current.and_then(Manifest::declared).map(|it| &it.directories);
+    let mut known =
+        stored.into_iter().chain(released).flat_map(Clone::clone).collect::<BTreeMap<_, _>>();
+    let mut located = BTreeMap::new();
+    for (key, identities) in &declared.volumes {
+        let taken = BTreeSet::from_iter(known.values());
+        let is_legacy =
+            !taken.contains(key) && mounted.iter().any(|it| volume_key(it) == Some(key.as_str()));
+        let found = identities.iter().find_map(|it| known.get(it)).filter(|_| !is_legacy);
+        let mut directory = found.unwrap_or(key).clone();
+        while found.is_none() && taken.contains(&directory) {
+            directory.push('+');
+        }
+        known.extend(identities.iter().map(|it| (it.clone(), directory.clone())));
+        located.insert(key.as_str(), directory);
+    }
+    for dir in services.values_mut().flat_map(|it| &mut it.volumes) {
+        if let Some((key, directory)) = volume_key(dir).and_then(|it| located.get_key_value(it)) {
+            dir.replace_range(NAMED_VOLUMES.len()..NAMED_VOLUMES.len() + key.len(), directory);
+        }
+    }
+    if known.len() > MAX_VOLUME_IDENTITIES {
+        known.retain(|identity, _| declared.volumes.values().any(|it| it.contains(identity)));
+    }
+    declared.directories = known;
+    manifest.derive_volume();
+}
+
+/// Refuses a release that would get another version of PostgreSQL than it declares.
 pub(super) fn check(manifest: &Manifest, state: &State, view: &View) -> Result<(), Failure> {
     let Some(new) = manifest.project.as_deref() else { return Ok(()) };
     let old =
         state.apps.get(&manifest.name).and_then(|it| it.current_manifest()?.project.as_deref());
-    let changed = |from: &Project, to: &Project| {
-        from.stores.keys().find(|it| to.services.contains_key(*it)).cloned()
-    };
-    if let Some(name) = old.and_then(|old| changed(old, new).or_else(|| changed(new, old))) {
-        let what = format!("{name} cannot change between a container and a store of the cluster");
-        return Err(Failure::new(Code::DataLoss, what)
-            .because("the other form does not have its data")
-            .next(
-                "add the other form as a service with a new name, and copy the data with a dump",
-            ));
-    }
     let declared =
         |it: &Project| it.stores.iter().find_map(|(name, it)| Some((name.clone(), it.major?)));
     let Some((name, major)) =
@@ -39,9 +70,13 @@ pub(super) fn check(manifest: &Manifest, state: &State, view: &View) -> Result<(
         Some(actual) if actual != major => {
             let what =
                 format!("{name} is declared as PostgreSQL {major}, but would be version {actual}");
+            let app = &manifest.name;
+            let remedy = match state.databases.contains_key(app) && major > actual {
+                true => format!("run `ctl db upgrade {app} --to {major}` first"),
+                false => format!("remove [db] and add \"{name}\" to [compose] containers"),
+            };
             Err(Failure::new(Code::Precondition, what).next(format!(
-                "add \"{name}.image\" to [compose] accept; or, before the first deploy, remove [db] \
-                 and add \"{name}\" to [compose] containers"
+                "{remedy}; or add \"{name}.image\" to [compose] accept to use version {actual}"
             )))
         }
         _ => Ok(()),

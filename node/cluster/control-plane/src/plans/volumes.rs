@@ -1,7 +1,7 @@
 //! The parts of plans that concern volumes.
 
 use rung_bundle::Manifest;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, adoption};
 use crate::decisions::volumes;
@@ -70,13 +70,18 @@ pub(super) fn deploy_steps(
     Ok(steps)
 }
 
-/// A step for each directory of the volume that the current release mounts and `manifest` does not.
+/// A step for each directory and store that the current release uses and `manifest` does not.
 pub(super) fn unmount_warnings(manifest: &Manifest, state: &State) -> Vec<StepRecord> {
     let previous = state.apps.get(&manifest.name).and_then(AppRecord::current_manifest);
     let dirs = previous.into_iter().flat_map(Manifest::volume_dirs);
     let effect = "its files stay in the volume, and new ones are not stored there";
+    let stores = [Role::Db, Role::Redis, Role::Queue, Role::Files]
+        .into_iter()
+        .filter(|role| previous.is_some_and(|it| it.uses(*role)) && !manifest.uses(*role))
+        .map(|role| format!("warning: [{role}] is no longer used; the cluster retains its data"));
     dirs.filter(|dir| !manifest.is_on_volume(dir))
         .map(|dir| format!("warning: {dir:?} is no longer mounted; {effect}"))
+        .chain(stores)
         .map(|warning| step(warning, &manifest.name, None))
         .collect()
 }

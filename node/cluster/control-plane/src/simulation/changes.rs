@@ -277,7 +277,7 @@ impl World {
                 crate::queries::passwords::verifier(self.state(), *role, app).is_some()
             });
         }
-        Prepared { release, env, verifiers, secret: Some(new) }
+        Prepared { release, env, verifiers, secret: Some(new), ..Prepared::default() }
     }
 }
 

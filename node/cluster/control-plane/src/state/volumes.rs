@@ -1,5 +1,7 @@
 //! Volumes; see [`crate::decisions::volumes`].
 
+use std::collections::BTreeMap;
+
 use rung_bundle::manifest::Volume;
 use rung_proto::NodeId;
 use serde::{Deserialize, Serialize};
@@ -20,6 +22,9 @@ pub struct VolumeRecord {
     /// The consecutive moves that failed while the app was stopped, and when the last one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_moves: Option<(u32, u64)>,
+    /// The directories of a project's named volumes, as of its newest release. Since format 20.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, String>,
 }
 
 /// A directory on one node. IDs increase, and are unique in the cluster.

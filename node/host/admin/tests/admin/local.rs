@@ -22,6 +22,7 @@ fn drain_request() -> String {
         token_hash: None,
         source: None,
         adopt: None,
+        guard: None,
     };
     serde_json::to_string(&request).unwrap()
 }

@@ -225,9 +225,8 @@ impl LeaderRequests {
         }
         self.authorize(request, &state).await.map_err(refused)?;
         let mut prepared = self.prepare(&request.change).await.map_err(refused)?;
-        if let Some(volume) = prepared.release.as_mut().and_then(|it| it.manifest.volume.as_mut()) {
-            volume.adopt.clone_from(&request.adopt);
-        }
+        prepared.adopt.clone_from(&request.adopt);
+        prepared.guard = request.guard.as_deref().cloned().unwrap_or_default();
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
         let planned = plan_change(&request.change, prepared, &state, &view).map_err(refused)?;

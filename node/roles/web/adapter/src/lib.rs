@@ -139,7 +139,7 @@ impl NodeRole for WebRole {
                 });
             }
             (Verb::Post, ["unsaved", app]) => {
-                let (app, dirs) = ((*app).to_owned(), request.json::<Vec<String>>());
+                let (app, dirs) = ((*app).to_owned(), request.json::<Vec<_>>());
                 return async move { json(&unsaved::current(&self.host, &app, &dirs?).await?) }
                     .boxed();
             }

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::soft::UnsavedFiles;
 use rung_api::{Finding, Severity};
+use rung_bundle::manifest::PlannedMount;
+use rung_bundle::manifest::project::{Declared, STAGING, volume_key};
 use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::service;
@@ -24,39 +26,76 @@ const MAX_EXAMPLES: usize = 3;
 const DATA_WORDS: &str = "aof attachments db docx gif ibd jpeg jpg mdb media pdf png rdb sqlite \
     storage upload uploads wal webp wt";
 
-/// Summarizes a scan. `new_dirs` are about to be added to the volume.
+/// Summarizes a scan. `mounts` are those of the next release, and whether each can adopt files.
 pub fn report(
     node: &str,
     files: &InstanceFiles,
     scan: UnsavedScan,
-    new_dirs: &[String],
+    mounts: &[(PlannedMount, bool)],
 ) -> UnsavedFiles {
-    let is_adoptable = |path: &String| new_dirs.iter().any(|dir| Path::new(path).starts_with(dir));
+    let service = UnsavedFiles::service_of(files.name());
+    let covers = |mount: &PlannedMount, path: &str| {
+        mount.target_for(service).is_some_and(|target| Path::new(path).starts_with(target))
+    };
+    let is_adoptable =
+        |path: &String| mounts.iter().any(|(it, adopts)| *adopts && covers(it, path));
     let (adoptable, rest): (BTreeSet<_>, _) = scan.paths.into_iter().partition(is_adoptable);
+    let has_data = rest.iter().any(|path| match service {
+        None => is_data(path) || scan.databases.contains(path),
+        // A project cannot turn the check off, so a name that suggests an upload is not enough.
+        Some(_) => {
+            (is_database(path) || scan.databases.contains(path))
+                && !is_temporary(path)
+                && !path.starts_with(STAGING)
+                || mounts.iter().any(|(it, _)| covers(it, path))
+        }
+    });
     UnsavedFiles {
         app: files.app().to_owned(),
         id: format!("{node}/{}", files.name()),
         count: rest.len() as u64,
-        has_data: rest.iter().any(|it| is_data(it)) || !scan.databases.iter().all(is_adoptable),
+        has_data,
         examples: choose_examples(rest),
         adoptable: choose_examples(adoptable),
         expires_ms: files.expires_ms,
     }
 }
 
-/// Scans this node's instances of an app, whose next release has the `[volume] dirs`.
-async fn scan(host: &Host, app: String, mut dirs: Vec<String>) -> Vec<UnsavedFiles> {
+/// Whether the app's current release lacks a directory, and may have written to its path.
+fn is_new(mount: &PlannedMount, app: &str, state: &State) -> bool {
+    state.apps.get(app).and_then(|it| it.current_manifest()).is_some_and(|current| {
+        if let (PlannedMount::Service { name, .. }, Some(project)) = (mount, &current.project)
+            && !project.services.contains_key(name)
+        {
+            return false;
+        }
+        // The directory of a named volume may have an earlier key.
+        let named = current.declared().zip(volume_key(mount.dir()));
+        !current.is_on_volume(mount.dir())
+            && named.is_none_or(|(it, key)| !it.volumes.contains_key(key))
+    })
+}
+
+/// Scans this node's instances of an app, whose next release mounts `dirs`.
+async fn scan(host: &Host, app: String, dirs: Vec<PlannedMount>) -> Vec<UnsavedFiles> {
     let (state, base) = (host.control.state(), host.data.join("web"));
     let (me, node) = (host.id, host.name().to_owned());
     let work = move || {
-        if let Some(volume) = state.volumes.get(&app).and_then(|it| it.current) {
-            let root = rung_web::volume::path(&base, &app, volume.id);
-            let is_new =
-                |dir: &str| root.join(dir.trim_start_matches('/')).symlink_metadata().is_err();
-            dirs.retain(|dir| volume.node == me && is_new(dir));
-        }
+        let volume = state.volumes.get(&app).and_then(|it| it.current);
+        let adopts = |mount: &PlannedMount| {
+            is_new(mount, &app, &state)
+                && volume.is_none_or(|volume| {
+                    let root = rung_web::volume::path(&base, &app, volume.id);
+                    volume.node == me
+                        && root
+                            .join(mount.dir().trim_start_matches('/'))
+                            .symlink_metadata()
+                            .is_err()
+                })
+        };
+        let dirs = Vec::from_iter(dirs.iter().map(|it| (it.clone(), adopts(it))));
         let mut all = retained::running(&base);
-        all.extend(if dirs.is_empty() { Vec::new() } else { retained::stopped(&base) });
+        all.extend(if dirs.iter().any(|it| it.1) { retained::stopped(&base) } else { Vec::new() });
         let reports = all.iter().filter(|it| it.app() == app);
         let reports = reports.map(|it| report(&node, it, it.scan(FULL_SCAN), &dirs));
         Vec::from_iter(reports.filter(|it| it.count > 0 || !it.adoptable.is_empty()))
@@ -70,7 +109,7 @@ pub fn serve(host: &Arc<Host>) -> Result<(), Failure> {
     let handler = rung_runtime::service(move |call: IncomingCall| {
         // Without directories, the request is only the name.
         let name = |_| (String::from_utf8_lossy(&call.body).into_owned(), Vec::new());
-        let (app, dirs): (String, Vec<String>) = encoding::decode(&call.body).unwrap_or_else(name);
+        let (app, dirs): (String, Vec<_>) = encoding::decode(&call.body).unwrap_or_else(name);
         let host = Arc::clone(&scanner);
         async move { Ok(Bytes::from(encoding::encode(&scan(&host, app, dirs).await))) }
     });
@@ -82,13 +121,13 @@ pub fn serve(host: &Arc<Host>) -> Result<(), Failure> {
 pub async fn current(
     host: &Host,
     app: &str,
-    dirs: &[String],
+    dirs: &[PlannedMount],
 ) -> Result<Vec<UnsavedFiles>, Failure> {
     let (state, view) = (host.control.state(), host.view());
-    let Some(record) = state.apps.get(app) else { return Ok(Vec::new()) };
-    let is_new = |dir: &String| record.current_manifest().is_some_and(|it| !it.is_on_volume(dir));
-    let adopts = state.format >= UnsavedFiles::FORMAT && dirs.iter().any(is_new);
-    let dirs = if adopts { dirs } else { &[] };
+    let is_project = matches!(dirs, [PlannedMount::Service { .. }, ..]);
+    let format = if is_project { Declared::FORMAT } else { UnsavedFiles::FORMAT };
+    let dirs = if state.format >= format { dirs } else { &[] };
+    let adopts = dirs.iter().any(|it| is_new(it, app, &state));
     let hosts = |node: NodeId| state.instances_of(app).any(|it| it.node == node);
     let nodes = state.nodes.keys().filter(|it| adopts || view.is_up(**it) && hosts(**it));
     let nodes = Vec::from_iter(nodes.copied());
@@ -111,7 +150,7 @@ async fn scan_node(
     host: &Host,
     node: NodeId,
     app: &str,
-    dirs: &[String],
+    dirs: &[PlannedMount],
 ) -> Option<Vec<UnsavedFiles>> {
     if node == host.id {
         return tokio::time::timeout(SCAN_TIMEOUT, scan(host, app.into(), dirs.into())).await.ok();
@@ -162,7 +201,10 @@ pub fn warnings<'a>(
              every deploy, restart or change of variables discards{retention}: {}",
             examples.join(", ")
         );
-        let next = advice(&examples);
+        let next = match state.apps.get(app).and_then(|it| it.manifest()?.project.as_ref()) {
+            Some(_) => "to keep them, mount a volume at their directory and deploy".to_owned(),
+            None => advice(&examples),
+        };
         finding(Severity::Warning, "unsaved-files", message, &next)
     };
     apps.into_iter().map(describe).collect()
@@ -186,10 +228,12 @@ fn advice(examples: &[String]) -> String {
     )
 }
 
-/// Databases come first, and then uploads.
+/// A project's mounted files come first, then databases, and then uploads.
 fn choose_examples(paths: BTreeSet<String>) -> Vec<String> {
     let mut paths = Vec::from_iter(paths);
-    paths.sort_by_cached_key(|path| (!is_database(path), !is_data(path)));
+    paths.sort_by_cached_key(|path| {
+        (!path.starts_with(STAGING), !is_database(path), !is_data(path))
+    });
     paths.truncate(MAX_EXAMPLES);
     paths
 }

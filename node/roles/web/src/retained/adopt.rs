@@ -7,7 +7,7 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::volume::open_beneath;
 use rung_isolation::directories::path_of;
@@ -22,6 +22,19 @@ pub(crate) enum AdoptError {
     Io(#[from] io::Error),
 }
 
+fn find(base: &Path, app: &str, id: &str) -> Result<PathBuf, AdoptError> {
+    let name = id.rsplit('/').next();
+    let mut all = super::stopped(base).into_iter();
+    let files = all.find(|it| it.app() == app && Some(it.name()) == name && !it.is_evicted());
+    Ok(files.ok_or_else(|| AdoptError::Missing(id.to_owned()))?.path)
+}
+
+/// Whether an instance may have written to `dir`.
+pub(crate) fn has_changes(base: &Path, app: &str, id: &str, dir: &str) -> Result<bool, AdoptError> {
+    let source = open_beneath(&find(base, app, id)?.join("app"), dir.as_bytes());
+    Ok(!source.is_err_and(|it| it.kind() == io::ErrorKind::NotFound))
+}
+
 /// Applies an instance's changes in `dir` to `target`, which has the files of the release.
 pub(crate) fn adopt(
     base: &Path,
@@ -30,10 +43,7 @@ pub(crate) fn adopt(
     dir: &str,
     target: &Path,
 ) -> Result<(), AdoptError> {
-    let name = id.rsplit('/').next();
-    let mut all = super::stopped(base).into_iter();
-    let files = all.find(|it| it.app() == app && Some(it.name()) == name && !it.is_evicted());
-    let path = files.ok_or_else(|| AdoptError::Missing(id.to_owned()))?.path;
+    let path = find(base, app, id)?;
     let source = match open_beneath(&path.join("app"), dir.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         source => source?,

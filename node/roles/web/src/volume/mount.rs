@@ -1,5 +1,6 @@
 //! Prepares a volume for a process.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
@@ -38,6 +39,8 @@ struct Mount {
     is_container: bool,
     /// The role's directory, the app, and the ID of the files that new directories adopt.
     adopt: Option<(PathBuf, String, String)>,
+    /// Set for a service: the path of each directory among those files.
+    adopted_paths: Option<BTreeMap<String, String>>,
 }
 
 /// Registers a process that is about to start. `None` if it has no volume.
@@ -60,16 +63,18 @@ pub(crate) async fn attach(
     barrier.ids.retain(|id| shared.sessions.get(*id).is_some());
     barrier.ids.insert(spec.id);
     let is_write_blocked = barrier.is_write_blocked;
-    let adopt =
-        spec.manifest.adopted_files().filter(|_| spec.run_kind() == Some(&RunKind::Release));
+    let is_deploying_service = spec.service.is_some() && spec.is_replacement;
+    let fills = is_deploying_service || spec.run_kind() == Some(&RunKind::Release);
+    let adopt = spec.manifest.adopted_files().filter(|_| fills);
     let adopt = adopt.map(|id| (shared.config.data_dir.clone(), spec.app.clone(), id.to_owned()));
     let (is_container, is_service) = (shared.is_container(spec), spec.service.is_some());
     let target = |index, dir: &String| if is_service { staged_volume(index) } else { dir.clone() };
     let paths = dirs.iter().enumerate().map(|(index, dir)| (dir.clone(), target(index, dir)));
     let binds = Binds { root: root.clone(), dirs: paths.collect(), is_write_blocked };
-    // The container of a service fills an empty directory itself.
-    let layers = if is_service { Vec::new() } else { launch.layer_dirs.clone() };
-    let mount = Mount { root, dirs, is_container, adopt };
+    let layers = launch.layer_dirs.clone();
+    let volume = spec.manifest.volume.as_ref().filter(|_| is_service);
+    let adopted_paths = volume.map(|it| it.adopted_paths.clone());
+    let mount = Mount { root, dirs, is_container, adopt, adopted_paths };
     let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let prepare =
         move || mount.prepare(&layers, user.unwrap_or(own)).map(|()| Some((binds, barrier)));
@@ -112,6 +117,16 @@ impl Mount {
         Ok(())
     }
 
+    /// The path with whose files a directory starts. Unless a service adopts files, its container
+    /// fills the empty directory itself.
+    fn seed_path<'a>(&'a self, dir: &'a str) -> Result<Option<&'a str>, MountError> {
+        let Some(paths) = &self.adopted_paths else { return Ok(Some(dir)) };
+        let (Some(path), Some((base, app, id))) = (paths.get(dir), &self.adopt) else {
+            return Ok(None);
+        };
+        Ok(retained::has_changes(base, app, id, path)?.then_some(path.as_str()))
+    }
+
     /// Atomically creates a directory with the release's files. This happens only once, because a
     /// file that reappeared, such as a stale journal, could corrupt a database.
     fn seed(
@@ -129,17 +144,19 @@ impl Mount {
         if self.is_container {
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o755))?;
         }
-        let layers = layers.iter().filter(|layer| open_beneath(layer, dir.as_bytes()).is_ok());
-        for shipped in
-            layers.map(|it| it.join(dir.trim_start_matches('/'))).filter(|it| it.is_dir())
-        {
-            folders::copy(&shipped, &copy)?;
-        }
-        if let Some((base, app, id)) = &self.adopt {
-            retained::adopt(base, app, id, dir, &copy)
-                .inspect_err(|_| folders::remove(&scratch))?;
-            // This makes the user of a container claim the files.
-            lchown(&copy, Some(user.0), None)?;
+        if let Some(path) = self.seed_path(dir)? {
+            let layers = layers.iter().filter(|layer| open_beneath(layer, path.as_bytes()).is_ok());
+            for shipped in
+                layers.map(|it| it.join(path.trim_start_matches('/'))).filter(|it| it.is_dir())
+            {
+                folders::copy(&shipped, &copy)?;
+            }
+            if let Some((base, app, id)) = &self.adopt {
+                retained::adopt(base, app, id, path, &copy)
+                    .inspect_err(|_| folders::remove(&scratch))?;
+                // This makes the user of a container claim the files. A service claims none.
+                lchown(&copy, self.adopted_paths.is_none().then_some(user.0), None)?;
+            }
         }
         self.assign(&scratch, user)?;
         rustix::fs::syncfs(&root).map_err(io::Error::from)?;

@@ -42,8 +42,9 @@ impl LeaderRequests {
             Some(project) => self.seal_project(&manifest.name, project, set)?,
             None => self.seal_env(&manifest.name, &variables, &[])?,
         };
+        let executions = self.executions(&manifest, set)?;
         let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
-        Ok(Prepared { release, env, verifiers, secret: None })
+        Ok(Prepared { release, env, verifiers, executions, ..Prepared::default() })
     }
 
     pub(super) fn prepare_restart(&self, app: &str) -> Result<Prepared, Failure> {

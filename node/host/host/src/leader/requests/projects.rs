@@ -3,8 +3,9 @@
 //! A variable's name is a keyed hash of its content. So the manifest shows whether a service has
 //! changed, without allowing guesses at its secrets, and a rollback finds its earlier values.
 
+use rung_bundle::Manifest;
 use rung_bundle::manifest::project::{Execution, Login, MountSource, Project, SEALED_PREFIX};
-use rung_control_plane::plans::merge_env;
+use rung_control_plane::plans::{Executions, merge_env};
 use rung_control_plane::state::command::Environment;
 use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::env_purpose;
@@ -14,6 +15,21 @@ use super::LeaderRequests;
 use crate::cluster::access;
 
 impl LeaderRequests {
+    /// Opens the app's sealed services, and adds the `values` of a new release.
+    pub(super) fn executions(
+        &self,
+        manifest: &Manifest,
+        values: &Environment,
+    ) -> Result<Executions, Failure> {
+        let (_, stored) = self.variables(&manifest.name, false)?;
+        let services = manifest.project.iter().flat_map(|it| &it.services);
+        let new = services.filter_map(|(name, it)| Some((&it.sealed, values.get(name)?)));
+        let all = stored.iter().chain(new);
+        Ok(all
+            .filter_map(|(name, it)| Some((name.clone(), serde_json::from_str(it).ok()?)))
+            .collect())
+    }
+
     /// Like [`Self::seal_env`], for `values` by service.
     pub(super) fn seal_project(
         &self,
