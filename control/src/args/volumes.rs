@@ -15,7 +15,7 @@ pub enum VolumeCommand {
         /// App name
         app: String,
     },
-    /// Delete a volume whose app was removed or does not use it
+    /// Delete a volume whose app was removed or does not use it, or replace a lost one with an empty one
     #[command(after_help = "Examples:\n  ctl volume rm diary --accept-data-loss")]
     Rm {
         /// App name

@@ -194,7 +194,7 @@ pub fn plan(
             databases::remove(name, backup.as_deref(), state)
         }
         Change::RemoveVolume { app, accept_data_loss } => {
-            volumes::remove(app, *accept_data_loss, state)
+            volumes::remove(app, *accept_data_loss, state, view)
         }
         Change::ReplaceDatabase { name, by } => databases::replace(name, by, state),
         Change::ArchiveDatabase { database, archive } => {
@@ -208,14 +208,14 @@ pub fn plan(
         Change::Operator { change } => operators::change(change, state, view),
         Change::Backup { change } => backups::change(change, prepared, state, view),
     }?;
-    let planned = planned.map(|operation| registrar::add_reminder(operation, state, view));
-    if let Some(operation) = &planned {
+    let mut planned = planned.map(|operation| registrar::add_reminder(operation, state, view));
+    if let Some(operation) = &mut planned {
         if operation.format() > state.format {
             let waited_for = formats::waited_for(state, view);
             return Err(not_yet(&format!("to {}", operation.summary), &waited_for));
         }
         refuse_if_busy(operation, state)?;
-        volumes::refuse_outage(operation, state, view)?;
+        volumes::check_outage(operation, state, view)?;
     }
     Ok(planned)
 }

@@ -2,6 +2,7 @@
 
 use super::instances::is_on_target;
 use crate::queries::view::View;
+use crate::queries::volumes::is_stranded;
 use crate::state::{AppRecord, InstanceRecord, State};
 
 /// Whether an instance holds the volume for a service that was removed or renamed.
@@ -33,6 +34,7 @@ pub(super) fn must_wait(
         let has_started =
             |it: &InstanceRecord| view.instance(it.node, it.id).is_some_and(|it| it.pid.is_some());
         app.want(process) == 0
+            || is_stranded(app, process, state, view)
             || current.any(|it| view.is_healthy(it.node, it.id) || !needs_health && has_started(it))
     };
     app.is_deploying() && !service.depends_on.iter().all(is_ready)

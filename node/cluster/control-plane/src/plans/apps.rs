@@ -173,6 +173,7 @@ pub(super) fn rollback(
     if let Some((name, note)) = crate::queries::sandbox::check(&record.manifest, state, view)? {
         steps.push(StepRecord::new(name, Work::Apply(vec![note]), STEP_MS));
     }
+    steps.extend(super::projects::start(&record.manifest, release, state));
     steps.extend(roll_out(name, Some(release), ("start", Order::Forth), drain, state));
     steps.push(make_current(name, release, state));
     let mut compensation = roll_out(name, Some(current), ("restore", Order::Back), drain, state);

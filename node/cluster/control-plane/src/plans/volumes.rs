@@ -6,6 +6,7 @@ use rung_proto::{Code, Failure, Role};
 use super::{Planned, STEP_MS, adoption};
 use crate::decisions::volumes;
 use crate::queries::view::View;
+use crate::queries::volumes::outage;
 use crate::state::command::Command;
 use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
 use crate::state::{AppRecord, State, VolumeCommand, VolumePhase, VolumeRecord};
@@ -90,14 +91,26 @@ pub(super) fn removal_step(app: &str) -> StepRecord {
     step(format!("delete the volume of {app}"), app, Some(VolumeCommand::Remove))
 }
 
-pub(super) fn remove(app: &str, accept_data_loss: bool, state: &State) -> Result<Planned, Failure> {
-    if !state.volumes.contains_key(app) {
+/// An app that uses a lost volume gets an empty one instead.
+pub(super) fn remove(
+    app: &str,
+    accept_data_loss: bool,
+    state: &State,
+    view: &View,
+) -> Result<Planned, Failure> {
+    let Some(volume) = state.volumes.get(app) else {
         return Err(Failure::new(Code::NotFound, format!("{app} has no volume"))
             .next("`ctl volume ls` lists the volumes"));
-    }
-    if state.apps.get(app).is_some_and(AppRecord::uses_volume) {
-        return Err(Failure::new(Code::Precondition, format!("{app} uses its volume"))
-            .next(format!("deploy it without [volume], or run `ctl app rm {app} --with-data`")));
+    };
+    let mut steps = vec![removal_step(app)];
+    if let Some(user) = state.apps.get(app).filter(|it| it.uses_volume()) {
+        if outage(volume, state, view).is_none() {
+            return Err(Failure::new(Code::Precondition, format!("{app} uses its volume"))
+                .next(format!("first deploy it without volumes, or run `ctl app rm {app}`")));
+        }
+        // Without the files that it once adopted.
+        let manifest = user.manifest().map(|it| Manifest { volume: None, ..it.clone() });
+        steps.push(begin(app, manifest.as_ref(), VolumePhase::Create, state, view)?);
     }
     if !accept_data_loss {
         return Err(Failure::new(
@@ -112,7 +125,7 @@ pub(super) fn remove(app: &str, accept_data_loss: bool, state: &State) -> Result
         result: format!("the volume of {app} was deleted"),
         subjects: vec![app_subject(app)],
         initial: Vec::new(),
-        steps: vec![removal_step(app)],
+        steps,
         compensation: Vec::new(),
     }))
 }
@@ -135,15 +148,58 @@ pub(super) fn recovery_steps(
     moved.map(|it| &it.app).filter(serves).map(wait).collect()
 }
 
-/// Refuses an operation that would wait in vain for a process that needs a volume.
-pub(super) fn refuse_outage(new: &NewOperation, state: &State, view: &View) -> Result<(), Failure> {
-    let adds_volume = new.initial.iter().any(|command| {
-        matches!(command, Command::PutRelease { manifest, .. } if manifest.volume.is_some())
+/// Refuses an operation that would wait in vain for a process that needs a volume. If only side
+/// services of a project need it, adds a warning.
+pub(super) fn check_outage(
+    new: &mut NewOperation,
+    state: &State,
+    view: &View,
+) -> Result<(), Failure> {
+    let mut commands = new.initial.iter().chain(new.steps.iter().flat_map(StepRecord::commands));
+    let target = commands.find_map(|command| match command {
+        Command::PutRelease { manifest, .. } => Some(&**manifest),
+        Command::SetTarget { app, release, .. } => {
+            Some(&state.apps.get(app)?.releases.get(release)?.manifest)
+        }
+        _ => None,
     });
-    let outage = new.steps.iter().find_map(|step| {
-        let (Work::Converged { app, .. } | Work::Run { app, .. }) = &step.work else { return None };
-        let is_used = adds_volume || state.apps.get(app)?.uses_volume();
-        crate::queries::volumes::outage(state.volumes.get(app).filter(|_| is_used)?, state, view)
-    });
-    outage.map_or(Ok(()), Err)
+    let mut warning = None;
+    for StepRecord { work, .. } in &new.steps {
+        let (Work::Converged { app, .. } | Work::Run { app, .. }) = work else { continue };
+        let Some(failure) = state.volumes.get(app).and_then(|it| outage(it, state, view)) else {
+            continue;
+        };
+        let record = state.apps.get(app);
+        let current = record.and_then(AppRecord::current_manifest);
+        let mounts = target.or(current).is_some_and(|it| it.volume.is_some());
+        let can_proceed =
+            match (current, target.or(current).filter(|it| it.project.is_some()), work) {
+                (_, Some(target), Work::Run { kind, .. }) => !target.run_mounts_volume(kind),
+                (Some(current), Some(target), _) => serves_without_volume(current, target),
+                _ => !mounts && !record.is_some_and(AppRecord::uses_volume),
+            };
+        if !can_proceed {
+            return Err(failure);
+        } else if mounts && matches!(work, Work::Converged { .. }) {
+            let text = format!(
+                "warning: {}, so its services stay stopped; {}",
+                failure.what, failure.next
+            );
+            warning = Some(step(text, app, None));
+        }
+    }
+    new.steps.splice(..0, warning);
+    Ok(())
+}
+
+/// Whether a project needs its volume only for side services that are not running anyway.
+fn serves_without_volume(current: &Manifest, target: &Manifest) -> bool {
+    let mut services = target.project.iter().flat_map(|it| &it.services);
+    !target.mounts_volume(None)
+        && services.clone().any(|(_, it)| it.volumes.is_empty())
+        && services.all(|(name, it)| {
+            let is_running =
+                current.service_of(Some(name)).is_some_and(|old| old.1.volumes.is_empty());
+            it.volumes.is_empty() || !(it.is_task || is_running)
+        })
 }

@@ -28,7 +28,18 @@ pub(crate) enum Affinity {
 
 impl Affinity {
     pub fn of_process(app: &AppRecord, process: Option<&str>, state: &State) -> Self {
-        if app.mounts_volume(process) { Self::pinned(app, state) } else { Self::Anywhere }
+        let unmounts = |dc: &String| {
+            let manifest =
+                app.target(dc).and_then(|it| app.releases.get(&it)).map(|it| &it.manifest);
+            manifest.is_some_and(|it| it.project.is_some() && !it.mounts_volume(process))
+        };
+        // A service can leave a lost volume behind.
+        let is_leaving = || !app.targets.is_empty() && state.data_centers().iter().all(unmounts);
+        if app.mounts_volume(process) && !is_leaving() {
+            Self::pinned(app, state)
+        } else {
+            Self::Anywhere
+        }
     }
 
     pub fn of_run(run: &RunRecord, state: &State) -> Self {
@@ -78,13 +89,15 @@ pub(crate) fn is_reported(id: u64, view: &View) -> bool {
 pub fn outage(volume: &VolumeRecord, state: &State, view: &View) -> Option<Failure> {
     let (app, current) = (&volume.app, volume.current?);
     let restore = format!("`ctl backup restore {app} --accept-data-loss");
-    let lost = format!("{restore}` restores it; `ctl app rm {app} --with-data` discards it");
+    let discard = format!("`ctl volume rm {app} --accept-data-loss` discards only the volume");
+    let lost = format!("{restore}` restores it; {discard}");
     let (why, next) = match state.nodes.get(&current.node).map(|node| &node.name) {
         None => ("its node was removed".to_owned(), lost),
         Some(node) if !view.is_up(current.node) => (
             format!("{node} is down, and volumes are not replicated"),
             format!(
-                "start {node}; if it is lost, shut it down and run {restore} --confirm-fenced`"
+                "start {node}; if it is lost, shut it down and run {restore} --confirm-fenced`; \
+                 {discard}"
             ),
         ),
         Some(node) if !status(current, view)?.is_complete => {
@@ -94,6 +107,19 @@ pub fn outage(volume: &VolumeRecord, state: &State, view: &View) -> Option<Failu
     };
     let failure = Failure::new(Code::Precondition, format!("the volume of {app} is unavailable"));
     Some(failure.because(why).next(next))
+}
+
+/// Whether a side service of a deployed project waits for an unavailable volume. Rollouts skip it.
+pub(crate) fn is_stranded(
+    app: &AppRecord,
+    process: Option<&str>,
+    state: &State,
+    view: &View,
+) -> bool {
+    let service = app.target_manifest().and_then(|it| it.service_of(Some(process?)));
+    service.is_some_and(|(_, it)| !it.volumes.is_empty() && !it.is_task)
+        && app.current.is_some()
+        && state.volumes.get(&app.name).is_some_and(|it| outage(it, state, view).is_some())
 }
 
 /// Whether a step waits for a move that is working. Its duration depends on the volume's size.

@@ -10,6 +10,7 @@ use crate::queries::databases::{self, recovery};
 use crate::queries::progress::{Progress, node_empty, runs_ended};
 use crate::queries::roles::{has_role, owners};
 use crate::queries::view::View;
+use crate::queries::volumes::is_stranded;
 use crate::state::operation::{StepRecord, Work};
 use crate::state::rules::{NODE_GRACE_MS, rules};
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, State, StoreKind, words};
@@ -296,6 +297,8 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
     let is_here = |node: NodeId| state.nodes.get(&node).is_some_and(|node| node.dc == dc);
     let layout = Layout::new(state, view);
     let groups = layout.groups_of(&app.name);
+    let is_awaited = |process: Option<&str>| !is_stranded(app, process, state, view);
+    let awaited = || state.instances_of(&app.name).filter(|it| is_awaited(it.process.as_deref()));
     // A process without a running predecessor can be placed in a data center that is done.
     let may_wander = |group: &&Group| {
         let healthy = group.instances.iter().filter(|it| view.is_healthy(it.node, it.id));
@@ -316,14 +319,13 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
     };
     // A cordoned node's instances are replaced elsewhere, so not only here. While
     // undoing, the bad ones are still what the other data centers should run.
-    let mut placed = state
-        .instances_of(&app.name)
-        .filter(|instance| fresh(instance) && (!undoing || is_here(instance.node)));
+    let mut placed =
+        awaited().filter(|instance| fresh(instance) && (!undoing || is_here(instance.node)));
     if let Some(failure) = placed.find_map(|instance| bad_instance(instance, state, view)) {
         return Progress::Failed(failure);
     }
     let (mut healthy, mut starting, mut old) = (0, 0, 0);
-    for instance in state.instances_of(&app.name).filter(here) {
+    for instance in awaited().filter(here) {
         if instance.retiring && instances::may_retire(instance, app, state) {
             // The autoscaler's scale-in, which no rollout waits for.
             continue;
@@ -340,7 +342,7 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
         }
     }
     let mut wanted = 0;
-    for group in groups {
+    for group in groups.iter().filter(|it| is_awaited(it.process)) {
         let (on, process, unplaced) = (layout.counts(group), group.process, group.unplaced);
         if unplaced > 0 {
             let of = process.map_or_else(String::new, |name| format!(" of {name}"));
