@@ -52,6 +52,8 @@ pub async fn run(
         let Some(id) = earlier else { break };
         let Some(ended) = cancel(screen, client, id, deadline).await? else { break };
         if undoes_last_deploy && ended.kind == "deploy" && ended.state != OperationState::Done {
+            let advice = ended.failure.iter().map(|it| &it.next).filter(|it| !it.is_empty());
+            advice.for_each(|it| screen.note(&format!("warning: {}", clean(it))));
             let line = format!("done: canceled operation {id}: {}\n", clean(&ended.summary));
             screen.show(&ended, |_| vec![id.to_string()], |_| line);
             return Ok(Exit::Done);

@@ -29,6 +29,7 @@ mod operators;
 mod passwords;
 mod placement;
 mod processes;
+mod projects;
 mod recovery;
 mod restores;
 mod retained_env;

@@ -191,6 +191,7 @@ impl Attempt<'_> {
         let is_final =
             record.skips_rollback() || record.has_restored_app() || record.has_switched_database();
         record.undoing = !record.compensation.is_empty() && !is_final;
+        self.keep_started_images(record);
     }
 
     pub(super) fn finish_if_over(&mut self, record: &mut OperationRecord) {

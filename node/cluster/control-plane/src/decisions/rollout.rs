@@ -59,7 +59,7 @@ pub(crate) fn add_steps(
         || manifest.web.auto_rollback == Some(false)
         || !(serves_http(manifest) && serves_http(old))
         || (previous_env.is_none() && projects::runs_alike(old, manifest, None))
-        || !projects::changed_stateful(old, manifest).is_empty()
+        || !projects::upgraded_services(old, manifest).is_empty()
         || manifest.is_private() != old.is_private()
     {
         return;

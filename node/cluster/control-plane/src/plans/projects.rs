@@ -11,7 +11,7 @@ use super::STEP_MS;
 use crate::queries::view::View;
 use crate::state::command::Command;
 use crate::state::operation::{StepRecord, Work};
-use crate::state::projects::changed_stateful;
+use crate::state::projects::upgraded_services;
 use crate::state::{AppRecord, State};
 
 /// Beyond this number, the identities of removed volumes are forgotten.
@@ -96,8 +96,8 @@ pub(super) fn check_rollback(
         )
         .next("deploy its Compose files again"));
     }
-    let changed =
-        app.current_manifest().map(|it| changed_stateful(it, manifest)).unwrap_or_default();
+    let changed = app.current_manifest().map(|it| upgraded_services(it, manifest));
+    let changed = Vec::from_iter(changed.unwrap_or_default().into_keys());
     if changed.is_empty() || accepts_loss {
         return Ok(());
     }

@@ -1,5 +1,7 @@
 //! Apps that are Compose projects.
 
+use std::collections::BTreeMap;
+
 use rung_bundle::Manifest;
 use rung_bundle::manifest::project::Service;
 
@@ -43,12 +45,18 @@ pub(crate) fn runs_alike(old: &Manifest, new: &Manifest, process: Option<&str>) 
         && (process.is_some() || old.web == new.web)
 }
 
-/// The services with a volume whose image differs. An image may not read a newer one's data.
-pub(crate) fn changed_stateful<'a>(old: &Manifest, new: &'a Manifest) -> Vec<&'a str> {
-    let services = new.project.iter().flat_map(|it| &it.services);
-    let changed = services.filter(|(name, service)| {
-        let old = old.project.as_ref().and_then(|it| it.services.get(*name));
-        !service.volumes.is_empty() && old.is_some_and(|old| old.layers != service.layers)
+/// The services that open a volume with another image, by their names in `old`. An image may not
+/// read a newer one's data.
+pub(crate) fn upgraded_services<'a>(
+    old: &'a Manifest,
+    new: &'a Manifest,
+) -> BTreeMap<&'a str, &'a Service> {
+    let (Some(old), Some(new)) = (&old.project, &new.project) else { return BTreeMap::new() };
+    let changed = old.services.iter().filter_map(|(name, before)| {
+        let shares_data = |it: &&Service| it.volumes.iter().any(|dir| before.volumes.contains(dir));
+        let added = new.services.iter().filter(|it| !old.services.contains_key(it.0));
+        let after = new.services.get(name).or_else(|| added.map(|it| it.1).find(shares_data))?;
+        (shares_data(&after) && after.layers != before.layers).then_some((name.as_str(), after))
     });
-    changed.map(|(name, _)| name.as_str()).collect()
+    changed.collect()
 }

@@ -317,10 +317,17 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
     let fresh = |instance: &InstanceRecord| {
         !instance.drain && instances::is_on_target(instance, app, state)
     };
+    // It keeps its new image, whose failure may have caused this rollback.
+    let is_kept = |instance: &InstanceRecord| {
+        let release =
+            app.releases.get(&instance.release).filter(|it| it.manifest.project.is_some());
+        release.is_some_and(|it| instance.placed_ms < it.created_ms)
+    };
     // A cordoned node's instances are replaced elsewhere, so not only here. While
     // undoing, the bad ones are still what the other data centers should run.
-    let mut placed =
-        awaited().filter(|instance| fresh(instance) && (!undoing || is_here(instance.node)));
+    let mut placed = awaited().filter(|instance| {
+        fresh(instance) && (!undoing || is_here(instance.node) && !is_kept(instance))
+    });
     if let Some(failure) = placed.find_map(|instance| bad_instance(instance, state, view)) {
         return Progress::Failed(failure);
     }
@@ -334,7 +341,7 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
             old += 1;
         } else if view.is_healthy(instance.node, instance.id) {
             healthy += 1;
-        } else if undoing && !instances::is_judged(instance, state) {
+        } else if undoing && (!instances::is_judged(instance, state) || is_kept(instance)) {
             // It predates the operation, so waiting for it would only delay the next deploy.
             healthy += 1;
         } else if !instances::has_failed(instance, state, view) {
