@@ -164,6 +164,20 @@ impl Project {
         all.filter(move |(_, networks)| matches(networks)).map(|(name, _)| name)
     }
 
+    /// The services that have a domain, and all on which they depend.
+    pub fn serving(&self) -> BTreeSet<&str> {
+        let public = self.web.iter().chain(self.routes.values().map(|(name, _)| name));
+        let (mut pending, mut all) = (Vec::from_iter(public), BTreeSet::new());
+        while let Some(name) = pending.pop() {
+            if all.insert(name.as_str()) {
+                pending.extend(
+                    self.services.get(name).into_iter().flat_map(|it| it.depends_on.keys()),
+                );
+            }
+        }
+        all
+    }
+
     pub fn sealed_names(&self) -> impl Iterator<Item = &String> {
         self.services.values().map(|it| &it.sealed).chain(self.stores.values().map(|it| &it.sealed))
     }

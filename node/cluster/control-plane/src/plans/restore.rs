@@ -14,6 +14,7 @@ use crate::decisions::formats::waited_for;
 use crate::queries::databases::postgres;
 use crate::queries::databases::recovery::needs_operator;
 use crate::queries::lifecycle::lost_nodes;
+use crate::queries::restore::paused_processes;
 use crate::queries::view::View;
 use crate::state::command::{BackupCommand, Command, DatabaseCommand};
 use crate::state::database_upgrades::UpgradeCommand;
@@ -468,7 +469,8 @@ impl Planner<'_> {
         let (Some(number), Some(release)) = (current, release) else {
             return vec![apply("restore its variables", commands)];
         };
-        let note = if paused { ", with workers and cron jobs paused" } else { "" };
+        let paused = paused_processes(Some(&release.manifest)).filter(|_| paused);
+        let note = paused.map(|it| format!(", with {it} paused")).unwrap_or_default();
         let mut steps = vec![apply(format!("start release {number}{note}"), commands)];
         for platform in crate::decisions::runs::platforms(self.state, self.view) {
             if release.layers(&platform).is_empty() {

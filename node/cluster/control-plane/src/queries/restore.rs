@@ -173,6 +173,17 @@ pub fn is_damage(failure: &Failure) -> bool {
     matches!(failure.code, Code::DataCorrupt | Code::ArchiveUnusable)
 }
 
+/// Names what a restore pauses. `None` if all services of a project run.
+pub fn paused_processes(manifest: Option<&rung_bundle::Manifest>) -> Option<String> {
+    let Some(project) = manifest.and_then(|it| it.project.as_ref()) else {
+        return Some("workers and cron jobs".to_owned());
+    };
+    let serving = project.serving();
+    let names = project.services.iter().filter(|it| !it.1.is_task).map(|it| it.0.as_str());
+    let names = Vec::from_iter(names.filter(|it| !serving.contains(it)));
+    (!names.is_empty()).then(|| format!("side services ({})", names.join(", ")))
+}
+
 /// The warnings of `ctl status` about restored apps.
 pub fn warnings(state: &State) -> Vec<String> {
     let is_running = |app: &AppRecord| {
@@ -188,8 +199,8 @@ pub fn warnings(state: &State) -> Vec<String> {
              `ctl backup resume {name}` starts it with the data that it has"
         )),
         name if app.paused => Some(format!(
-            "the workers and cron jobs of {name} are paused after a restore; \
-             `ctl backup resume {name}` starts them"
+            "the {} of {name} are paused after a restore; `ctl backup resume {name}` starts them",
+            paused_processes(app.manifest())?
         )),
         _ => None,
     };

@@ -160,9 +160,9 @@ pub(crate) fn restored_app(work: &Work) -> Option<&RestoredApp> {
 impl AppRecord {
     /// Whether a restore keeps its web processes (`None`) or a worker from running.
     pub fn is_held(&self, process: Option<&str>) -> bool {
-        // The web service of a project does not work without the others.
-        let is_project = || self.manifest().is_some_and(|it| it.project.is_some());
-        self.restoring || (self.paused && (process.is_some() || is_project()))
+        let project = || self.target_manifest()?.project.as_ref();
+        let serves = |name: &str| project().is_some_and(|it| it.serving().contains(name));
+        self.restoring || (self.paused && process.is_some_and(|name| !serves(name)))
     }
 
     pub(crate) fn fires_cron_jobs(&self) -> bool {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use rung_api::{ChangeAnswer, DnsChange, StepState};
+use rung_control_plane::queries::restore::paused_processes;
 use rung_control_plane::reconcile::app_subject;
 use rung_control_plane::state::command::CertificateCommand;
 use rung_control_plane::state::operation::{OperationRecord, Work};
@@ -104,10 +105,15 @@ async fn conclude(host: &Host, journal: &Journal, fallback: Option<String>) {
         let names = Vec::from_iter(journal.incomplete.iter().cloned()).join(", ");
         problems.push(format!("{names} came back only in part or did not start (see `ctl op ls`)"));
     }
-    let result = match problems.is_empty() {
+    let mut result = match problems.is_empty() {
         true => "the restore is complete".to_owned(),
         false => format!("the restore has ended with errors: {}", problems.join("; ")),
     };
+    for app in host.control.state().apps.values().filter(|it| it.paused) {
+        let project = app.manifest().filter(|it| it.project.is_some());
+        let paused = project.and_then(|_| paused_processes(project));
+        result.extend(paused.map(|it| format!("; the {it} of {} are paused", app.name)));
+    }
     let review = operator_review(host.control.state().operators.len());
     let message = format!(
         "{result}. Next: make sure that the old cluster is off and run `ctl backup resume` to \
