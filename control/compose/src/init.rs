@@ -7,7 +7,7 @@ use toml::Value;
 
 use crate::error::{Error, Findings};
 use crate::load::{Input, Project, load};
-use crate::ports::{Exposure, exposure, is_other_protocol};
+use crate::ports::{Exposure, exposure, is_other_protocol, is_tool};
 use crate::settings::Settings;
 use crate::stores;
 use crate::text::to_name;
@@ -34,7 +34,12 @@ pub fn manifest(
         }
     }
     let (ports, mut text) = (public_ports(&project), format!("name = {}\n", quote(name)));
-    text.extend(ports.first().map(|_| format!("domain = {}\n", quote(domain))));
+    let services = &project.document.services;
+    let entry = |service: &str, lines: String| -> String {
+        let prefix = if services.len() > 1 && is_tool(&services[service]) { "# " } else { "" };
+        lines.lines().flat_map(|line| [prefix, line, "\n"]).collect()
+    };
+    text.extend(ports.first().map(|it| entry(it.0, format!("domain = {}", quote(domain)))));
     text += "sandbox = true\n\n# Every deploy reads these files and .env.\n[compose]\n";
     for (key, list) in
         [("files", &settings.files), ("profiles", &settings.profiles), ("containers", &containers)]
@@ -47,12 +52,10 @@ pub fn manifest(
             let is_only = ports.iter().filter(|it| to_name(it.0) == to_name(name)).count() == 1;
             let key = format!("{name}:{port}");
             let host = format!("{}.{domain}", to_name(if is_only { name } else { &key }));
-            text += &format!("{} = {}\n", quote(&key), quote(&host));
+            text += &entry(name, format!("{} = {}", quote(&key), quote(&host)));
         }
-        text += &format!(
-            "\n# The port behind `domain`.\n[web]\nservice = {}\nport = {port}\n",
-            quote(web)
-        );
+        text += "\n# The port behind `domain`.\n";
+        text += &entry(web, format!("[web]\nservice = {}\nport = {port}", quote(web)));
     }
     for (role, name) in stores {
         text += &format!("\n[{role}]\nservice = {}\n", quote(name));
@@ -71,6 +74,7 @@ pub fn manifest(
 }
 
 /// The one that is published as port 80 comes first, and then those on which no service depends.
+/// Tools come last.
 fn public_ports(project: &Project) -> Vec<(&str, u16)> {
     let (services, mut ranked, mut seen) =
         (&project.document.services, Vec::new(), BTreeSet::new());
@@ -80,7 +84,10 @@ fn public_ports(project: &Project) -> Vec<(&str, u16)> {
             if let Exposure::Public(number) = exposure(service, port)
                 && !is_other_protocol(number)
             {
-                ranked.push(((port.published != "80", is_inner), (name.as_str(), number)));
+                ranked.push((
+                    (is_tool(service), port.published != "80", is_inner),
+                    (name.as_str(), number),
+                ));
             }
         }
     }

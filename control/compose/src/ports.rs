@@ -6,6 +6,10 @@ use crate::text::is;
 /// The ports and images of databases, brokers and caches, which never get a domain.
 const STORE_PORTS: [u16; 8] = [1433, 3306, 5432, 5672, 6379, 9042, 11211, 27017];
 const STORE_IMAGES: &str = "(^|/)(postgres|redis|valkey|rabbitmq|memcached|mysql|mariadb|mongo|elasticsearch|opensearch)([:@]|$)";
+/// Mail catchers and admin tools, which often have no login.
+const TOOL_IMAGES: &str = "(^|/)(mailhog|mailpit|maildev|mailcatcher|mailcrab|smtp4dev|inbucket|papercut(-smtp)?\
+    |adminer|phpmyadmin|pgadmin4?|pgweb|pghero|dbgate|cloudbeaver|mongo-express|redis-commander|redisinsight\
+    |flower|bull-board|kibana|opensearch-dashboards|kafka-ui|kafdrop|portainer(-[ce]e)?|dozzle)([:@]|$)";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Exposure {
@@ -27,6 +31,11 @@ pub fn exposure(service: &Service, port: &Port) -> Exposure {
     }
 }
 
+/// Whether `ctl init` leaves a service without a domain.
+pub fn is_tool(service: &Service) -> bool {
+    is(TOOL_IMAGES, service.image.as_deref().unwrap_or_default())
+}
+
 /// Whether a port is registered for another protocol than HTTP, or is the debugger of Java or
 /// Node.js.
 pub fn is_other_protocol(port: u16) -> bool {
@@ -43,6 +52,7 @@ pub fn is_other_protocol(port: u16) -> bool {
             | 853
             | 993
             | 995
+            | 1025
             | 1883
             | 5005
             | 8443

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::error::{Error, Findings, invalid};
 use crate::load::{Input, Project, load};
 use crate::mounts::Mounter;
-use crate::ports::{Exposure, exposure};
+use crate::ports::{Exposure, exposure, is_tool};
 use crate::service::Service;
 use crate::settings::Settings;
 use crate::spec::{self, effective};
@@ -51,6 +51,7 @@ pub fn resolve(input: &Input, settings: &Settings) -> Result<Resolved, Error> {
             let major = major.filter(|_| !settings.accept.contains(&format!("{name}.image")));
             out.stores
                 .insert(name.clone(), Store { role, port, networks, major, sealed: String::new() });
+            out.findings.warn(name, stores::differences(role, spec));
             out.logins.insert(name.clone(), login);
             continue;
         }
@@ -92,7 +93,8 @@ fn store(
             return Err(invalid(
                 name,
                 format!(
-                    "[{role}] cannot match {what}; undo that, or add a container under another name"
+                    "[{role}] cannot match {what}; undo that{}, or add a container under another name",
+                    stores::alternative(*role)
                 ),
             ));
         }
@@ -282,6 +284,10 @@ impl Resolved {
                 let (number, findings) = (&port.target, &mut self.findings);
                 match exposure(spec, port) {
                     Exposure::Public(it) if routed.contains(&(name.clone(), it)) => {}
+                    Exposure::Public(_) if is_tool(spec) => findings.warn(
+                        name,
+                        format!("port {number} has no domain, because this tool may have no login"),
+                    ),
                     Exposure::Public(_) => findings.refuse(
                         name,
                         &format!("ports.{number}"),

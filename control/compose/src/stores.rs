@@ -33,6 +33,51 @@ pub fn recognize(name: &str, project: &Project) -> Option<Stock> {
     Some(Stock { role, port, major: major.parse().ok().filter(|_| role == Role::Db), login })
 }
 
+/// The limits and differences that a service gains as one of Rung's stores.
+pub fn differences(role: Role, service: &Service) -> String {
+    let (text, page) = match role {
+        Role::Db => (
+            "has one database and one login, both named after the app in SQL; the login is no \
+             superuser, and cannot create roles or databases or use replication; `ctl db set` \
+             replaces ALTER SYSTEM",
+            "postgresql",
+        ),
+        Role::Redis => (
+            "refuses writes beyond [redis] memory (default: 256 MB) and keys over 16 KiB, and stops \
+             scripts after 5 s; it matches Redis 7.0 without modules, functions, ACL and most of \
+             CONFIG SET",
+            "redis",
+        ),
+        Role::Queue => (
+            "speaks only AMQP 0-9-1, with one user, one virtual host and messages of up to 16 MiB; \
+             it has no plugins, policies, streams or acknowledgement timeout, and refuses unknown \
+             queue arguments",
+            "queues",
+        ),
+        _ => (
+            "evicts keys beyond [cache] memory (default: 64 MB), and has no `stats`, delayed \
+             `flush_all` or stale items",
+            "cache",
+        ),
+    };
+    let limits = &service.deploy.resources.limits;
+    let has_limits =
+        limits.memory.or(service.mem_limit).is_some() || limits.cpus.or(service.cpus).is_some();
+    let limits = if has_limits { "; the service's memory and CPU limits do not apply" } else { "" };
+    format!("Rung's [{role}] {text}{limits}; see docs/reference/{page}.md")
+}
+
+/// How to configure one of Rung's stores instead of its image, as part of a sentence.
+pub fn alternative(role: Role) -> &'static str {
+    match role {
+        Role::Db => {
+            " and use `ctl db set APP NAME=VALUE` for settings or `ctl db restore` for data"
+        }
+        Role::Redis | Role::Cache => " and set `memory` in that section for a limit",
+        _ => "",
+    }
+}
+
 fn check_mounts(name: &str, service: &Service, project: &Project) -> Result<(), String> {
     let data =
         r"^/(data|var/lib/(postgresql(/\d+)?(/data|/docker)?(/pgdata)?|rabbitmq(/mnesia)?))$";

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rung_bundle::build::Folder;
 use rung_compose::{Settings, Stage};
-use rung_proto::{Code, Failure, Role};
+use rung_proto::{Code, Failure};
 use toml::{Table, Value};
 
 use super::config::Config;
@@ -93,7 +93,10 @@ impl Repository<'_> {
             report.notes.push(format!("{files} neither builds nor publishes an app, so it is not used.\nAdd what the app needs of {services}, or select the file with --compose."));
             return Ok(None);
         }
-        let has_database = resolved.stores.values().any(|it| it.role == Role::Db);
+        let main = settings.web.iter().map(|it| (&self.config.domain, it));
+        for (domain, (service, port)) in main.chain(&resolved.routes) {
+            report.notes.push(format!("{domain} makes port {port} of {service} public."));
+        }
         let notes = [
             (
                 is_unbuilt,
@@ -101,11 +104,11 @@ impl Repository<'_> {
             ),
             (
                 settings.web.is_none(),
-                "No HTTP port is published on all addresses, so nothing is public.",
+                "No app publishes an HTTP port on all addresses, so nothing is public.",
             ),
             (
-                has_database,
-                "The login of [db] is not a superuser, and has one database. If the app needs more, remove\n[db] and add its service to [compose] containers before the first deploy.",
+                !resolved.stores.is_empty(),
+                "To run a store's own image, remove its section and add its service to [compose] containers\nbefore the first deploy.",
             ),
             (true, "Stores and volumes start empty."),
         ];
