@@ -48,6 +48,18 @@ secrets: { password: { file: password.txt } }
 volumes: { assets: }
 networks: { front: }
 """
+NOTES = """
+services:
+  web:
+    image: web
+    command: httpd -f -p 8000 -h /www
+    user: app
+    ports: [8000]
+    env_file: [{ path: .env, required: false }]
+    environment: { KEY: "${KEY:-default}", VERSION: %s }
+    volumes: ["./add:/www/cgi-bin/add:ro", %s]
+volumes: { %s }
+"""
 NGINX = """
 daemon off; user app; pid /tmp/pid; events {}
 http {
@@ -167,7 +179,39 @@ def check_releases(rung):
     manifest = Path("shop/rung.toml").read_text().replace('[redis]\nservice = "jobs"', "")
     write("shop/other.toml", manifest.replace("[compose]", '[compose]\ncontainers = ["jobs"]'))
     run("buildah tag proxy redis")
-    assert "cannot change between" in (found := refusal(rung, "deploy", "shop/other.toml")), found
+    assert "has the cluster's [redis]" in (found := refusal(rung, "deploy", "shop/other.toml")), found
+
+
+def check_guard(rung):
+    def declare(mounts, volumes="", version=1):
+        write("notes/compose.yaml", NOTES % (version, mounts, volumes))
+
+    write("notes/.env", "KEY=live\n")
+    write("notes/staging.env", "KEY=trial\n")
+    write("notes/state.json", "{}")
+    write("notes/add", CGI + 'printf %s "$QUERY_STRING" >>/assets/notes.db; cat /assets/logo /assets/notes.db')
+    Path("notes/add").chmod(0o755)
+    declare("./state.json:/state.json")
+    assert "notes.test makes port 8000 of web public" in rung.ctl("init", "notes")
+    assert "add :ro" in (found := refusal(rung, "deploy", "notes")), found
+    declare("")
+    rung.ctl("deploy", "notes")
+    expect(get(rung, "notes.test", "/cgi-bin/add?1"), "logo1")
+    declare("", version=2)
+    assert "/assets/notes.db" in (found := refusal(rung, "deploy", "notes")), found
+    for key, page in ("files", "logo12"), ("renamed", "logo122"):
+        declare(f"{key}:/assets", f"{key}: {{ name: uploads }}")
+        rung.ctl("deploy", "notes")
+        expect(get(rung, "notes.test", "/cgi-bin/add?2"), page)
+
+    staging = "--as", "staging", "--domain", "staging.test", "--env-file", "notes/staging.env"
+    assert "both read .env" in (found := refusal(rung, "deploy", "notes", *staging)), found
+    Path("notes/.env").unlink()
+    declare("./data:/assets")
+    found = refusal(rung, "deploy", "notes")
+    assert "would find /paths/data" in found and "had KEY" in found, found
+    rung.ctl("deploy", "notes", "--accept-data-loss")
+    rung.ctl("app", "rm", "notes", "--with-data")
 
 
 def check_failover(rung):
@@ -191,7 +235,7 @@ def test(binaries):
         rung.ctl("init", "shop")
         rung.ctl("deploy", "shop")
         try:
-            for check in check_services, check_releases, check_failover:
+            for check in check_services, check_guard, check_releases, check_failover:
                 print(check.__name__, flush=True)
                 check(rung)
         except BaseException:
