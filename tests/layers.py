@@ -1,4 +1,4 @@
-"""Checks the layers in ARCHITECTURE.md: between crates, and inside the control plane and PostgreSQL."""
+"""Checks the layers in ARCHITECTURE.md: between crates, and inside the largest ones."""
 
 import json
 import re
@@ -31,6 +31,11 @@ MODULES = ["state", "apply", "queries", "decisions", "plans", "reconcile"]
 POSTGRES = ROOT / "node/roles/db/postgres/src"
 # The same for PostgreSQL. The crate's root defines the first two names.
 POSTGRES_PARTS = ["Problem", "SUPERUSER", "server", "failover", "backup", "citus"]
+# The same for the two crates of the host.
+HOST_LAYERS = {
+    "host": ["machine", "cluster", "leader", "handle"],
+    "assembly": ["node", "inspect", "admin", "run"],
+}
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
 )
@@ -121,13 +126,15 @@ def upward_calls(modules, layers=MODULES):
 
     Methods are matched by name, unless the caller's layer or a lower one also defines that name.
     """
+    # Below a layer's root, `pub(super)` is private to the layer.
+    modules = [(module, text.replace("pub(super)", "") if module[1:] else text) for module, text in modules]
     code = ["\n".join(text for module, text in modules if module[0] == name) for name in layers]
     for index, name in enumerate(layers):
         lower, higher = "\n".join(code[: index + 1]), "\n".join(code[index + 1 :])
         types = set(re.findall(r"\b(?:struct|enum) (\w+)", lower))
         methods = set(re.findall(r"\bfn (\w+)", lower))
-        for owner, block in re.findall(r"^impl(?:<.*?>)? (\w+)(.*?)^\}", higher, re.MULTILINE | re.DOTALL):
-            for method in set(re.findall(r"\bpub\S* (?:const )?fn (\w+)", block)) - methods:
+        for owner, block in re.findall(r"(?ms)^impl(?:<.*?>)? (?:\w+::)*(\w+)(.*?)^\}", higher):
+            for method in set(re.findall(r"\bpub\S* (?:const |async )?fn (\w+)", block)) - methods:
                 call = rf"\.{method}(\(|::<)|\b({owner}|Self)::{method}\b"
                 if owner in types and re.search(call, code[index]):
                     yield f"{name} calls {owner}::{method}"
@@ -197,8 +204,23 @@ class ControlPlane(unittest.TestCase):
 
     def test_a_method_from_a_higher_layer_is_caught(self):
         lower = (("state",), "pub struct State;\nfn f(state: &State) { state.is_lost(); }")
-        higher = (("queries",), "impl State {\n    pub fn is_lost(&self) {}\n}")
-        self.assertEqual(list(upward_calls([lower, higher])), ["state calls State::is_lost"])
+        for start in ["impl State {\n    pub", "impl crate::state::State {\n    pub(crate) async"]:
+            higher = (("queries",), start + " fn is_lost(&self) {}\n}")
+            self.assertEqual(list(upward_calls([lower, higher])), ["state calls State::is_lost"])
+
+
+class Host(unittest.TestCase):
+    def test_every_module_is_in_a_layer_and_imports_and_calls_point_down(self):
+        for crate, layers in HOST_LAYERS.items():
+            with self.subTest(crate):
+                modules = tuple(crate_modules(ROOT / "node/host" / crate / "src"))
+                self.assertEqual({module[0] for module, _ in modules}, set(layers))
+                imports = [it for pair in modules for it in upward_imports(*pair, layers)]
+                self.assertEqual(imports + list(upward_calls(modules, layers)), [])
+
+    def test_only_rungd_uses_the_assembly(self):
+        pairs = [*dependencies(of_tests=False), *dependencies(of_tests=True)]
+        self.assertEqual({crate for crate, used in pairs if used == "node/host/assembly"}, {"node"})
 
 
 class Postgres(unittest.TestCase):
