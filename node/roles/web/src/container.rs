@@ -8,6 +8,7 @@ use rung_bundle::manifest::{Container, UrlPart};
 use rung_isolation::{ContainerRequest, Link, Peers, Routes};
 use rung_proto::InstanceId;
 
+use crate::instance::off_thread;
 use crate::role::Shared;
 use crate::{InstanceSpec, WebRole, procfs};
 
@@ -34,6 +35,18 @@ impl WebRole {
     /// Why this node cannot run containers.
     pub fn container_error(&self) -> Option<String> {
         self.shared.isolator.container_error().map(ToString::to_string)
+    }
+
+    /// Tests the network of this node's containers, and returns a fault with its remedy.
+    pub async fn container_network_fault(&self) -> Option<(String, String)> {
+        // Callers wait here, where they can time out, instead of delaying the starts of containers.
+        static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let (turn, network) = (TURN.lock().await, self.shared.isolator.network());
+        let check = move || {
+            let _turn = turn;
+            network.check().err().map(|it| (it.to_string(), it.remedy()))
+        };
+        off_thread(check).await
     }
 
     /// Whether this node has the files of a container. Blocks.

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rung_api::soft::InstanceState;
 use rung_proto::{Digest, InstanceId};
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
+use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -19,9 +19,6 @@ use crate::run;
 
 /// How long an instance may take to kill its processes when the set stops or crashes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long containers can lack outbound traffic after a reload of the firewall.
-const NETWORK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The instances that the node must run. It is the set's input, so it survives a crash of the set.
 #[derive(Default)]
@@ -69,8 +66,8 @@ impl Desired {
 
 enum InstanceSetMessage {
     DesiredChanged,
-    NetworkCheckDue,
-    NetworkChecked,
+    NetworkChanged,
+    NetworkMaintained,
     InstanceFinished(InstanceId),
     /// Nothing runs any more as the user of the app whose last instance this was.
     UserReleased(InstanceId),
@@ -80,7 +77,6 @@ struct InstanceSet {
     shared: Arc<Shared>,
     desired: watch::Receiver<Desired>,
     members: BTreeMap<InstanceId, Member>,
-    network_check: Timer,
     /// The retained apps as of the last garbage collection.
     collected: Option<BTreeMap<String, Vec<Digest>>>,
 }
@@ -98,14 +94,9 @@ pub(crate) fn spec(shared: Arc<Shared>, desired: watch::Receiver<Desired>) -> Ch
     ChildSpec::actor("instances", move |cx| {
         cx.watch(desired.clone(), || InstanceSetMessage::DesiredChanged);
         cx.notify(InstanceSetMessage::DesiredChanged);
+        cx.notify(InstanceSetMessage::NetworkChanged);
         let (shared, desired) = (Arc::clone(&shared), desired.clone());
-        InstanceSet {
-            shared,
-            desired,
-            members: BTreeMap::new(),
-            collected: None,
-            network_check: cx.timer(|| InstanceSetMessage::NetworkCheckDue),
-        }
+        InstanceSet { shared, desired, members: BTreeMap::new(), collected: None }
     })
 }
 
@@ -124,16 +115,16 @@ impl Actor for InstanceSet {
                     self.collect_releases(cx);
                 }
             }
-            InstanceSetMessage::NetworkCheckDue => {
-                let shared = Arc::clone(&self.shared);
-                let check = off_thread(move || {
-                    if let Err(error) = shared.isolator.maintain_network() {
-                        tracing::warn!(%error, "containers may have no outbound traffic");
-                    }
-                });
-                cx.pipe(check.map(|()| InstanceSetMessage::NetworkChecked));
+            InstanceSetMessage::NetworkChanged => {
+                let network = self.shared.isolator.network();
+                let pass = off_thread(move || network.maintain());
+                cx.pipe(pass.map(|()| InstanceSetMessage::NetworkMaintained));
             }
-            InstanceSetMessage::NetworkChecked => self.schedule_network_check(),
+            InstanceSetMessage::NetworkMaintained => {
+                let network = self.shared.isolator.network();
+                let changed = async move { network.changed().await };
+                cx.pipe(changed.map(|()| InstanceSetMessage::NetworkChanged));
+            }
             InstanceSetMessage::InstanceFinished(id) => {
                 self.finish(id, cx).await;
                 self.reconcile(cx);
@@ -184,13 +175,6 @@ impl InstanceSet {
         });
         for (id, (spec, goal)) in desired {
             self.members.entry(id).or_insert_with(|| start(&self.shared, spec, goal, cx));
-        }
-        self.schedule_network_check();
-    }
-
-    fn schedule_network_check(&self) {
-        if self.members.values().any(|member| member.spec.manifest.container().is_some()) {
-            self.network_check.set_at_most(NETWORK_CHECK_INTERVAL);
         }
     }
 

@@ -382,11 +382,12 @@ impl WebRole {
             drop(status.wait_for(Vec::is_empty).await);
             drop(runs.wait_for(Vec::is_empty).await);
         };
-        if tokio::time::timeout(within, all_gone).await.is_ok() {
-            return;
+        if tokio::time::timeout(within, all_gone).await.is_err() {
+            let shared = Arc::clone(&self.shared);
+            off_thread(move || shared.sessions.kill(None)).await;
         }
-        let shared = Arc::clone(&self.shared);
-        off_thread(move || shared.sessions.kill(None)).await;
+        let network = self.shared.isolator.network();
+        off_thread(move || network.close()).await;
     }
 }
 

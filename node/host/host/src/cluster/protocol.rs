@@ -66,6 +66,8 @@ pub mod service {
     pub const CLOCK: u16 = 44;
     /// The counter of disk heartbeats, from format 18 on.
     pub const DISK_HEARTBEAT: u16 = 55;
+    /// Tests the network of a node's containers. Since format 20.
+    pub const CONTAINER_NETWORK: u16 = 58;
     /// The files that an app has written into its own folder. From format 16 on.
     pub const UNSAVED_FILES: u16 = 41;
 }

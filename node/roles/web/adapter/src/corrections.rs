@@ -4,16 +4,29 @@ use rung_api::{Finding, Severity};
 use rung_control_plane::State;
 use rung_host::finding;
 
+/// Before this cluster format, containers received requests from loopback.
+const GATEWAY_FORMAT: u32 = 19;
+
 pub fn findings(state: &State) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, app) in state.apps.iter() {
         let release = app.current.and_then(|number| app.releases.get(&number));
-        let Some(release) = release.filter(|it| it.format.is_none()) else { continue };
+        let Some(release) = release else { continue };
         let mut warn = |change: &str, next: &str| {
             let message = format!("{name} was deployed by an earlier version of Rung; {change}");
             let next = format!("{next}; its next release clears this warning");
             findings.push(finding(Severity::Warning, "changed-behavior", message, &next));
         };
+        let is_web_container = release.manifest.container().is_some() && release.manifest.has_web();
+        if is_web_container && release.format < Some(GATEWAY_FORMAT) {
+            let change = "requests now come from its container's gateway instead of 127.0.0.1";
+            let next = "if its own configuration lists trusted proxies, add those in \
+                        $FORWARDED_ALLOW_IPS, which Gunicorn and Uvicorn read by default";
+            warn(change, next);
+        }
+        if release.format.is_some() {
+            continue;
+        }
         if release.manifest.web.document_root.is_some() {
             let change = "its .htaccess files now apply as in Apache, including address lists \
                           and rewrite rules, and database files are not served";

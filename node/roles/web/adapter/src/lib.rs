@@ -2,6 +2,7 @@
 //! tells the others how they are.
 
 mod attach;
+mod container_network;
 mod corrections;
 mod cron;
 mod images;
@@ -185,6 +186,10 @@ impl NodeRole for WebRole {
         .concat()
     }
 
+    fn live_findings(&self) -> BoxFuture<'_, Vec<Finding>> {
+        container_network::findings(self).boxed()
+    }
+
     fn metrics(&self, out: &mut String) {
         metrics::render(&self.web.metrics(), out);
         metrics::instances(&self.host.soft.mine(), &self.host.control.state(), out);
@@ -292,6 +297,7 @@ impl WebRole {
         unsaved::serve(host)?;
         projects::serve(&role)?;
         predecessors::serve(&role)?;
+        container_network::serve(&role)?;
         let here = Arc::clone(&role);
         host.serve_streams(STREAM_HTTP, move |_, header, stream| {
             here.web.serve_stream(&header, stream);

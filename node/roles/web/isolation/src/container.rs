@@ -90,6 +90,8 @@ impl Container {
             hostname.address = link.ip().into();
             exec.env.entry("HOSTNAME".to_owned()).or_insert_with(|| hostname.name.clone());
         }
+        // Without it, Gunicorn and Uvicorn accept `X-Forwarded-*` only from loopback.
+        exec.env.entry("FORWARDED_ALLOW_IPS".to_owned()).or_insert_with(|| link.proxy_addresses());
         let (stop_signal, health_file) =
             (settings.stop_signal, view.base.join(&view.private).join(HEALTH_FILE));
         exec.container = Some(Spec { settings, options, namespaces: link.namespaces(), has_peers });

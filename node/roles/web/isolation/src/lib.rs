@@ -32,6 +32,8 @@ pub use bind_hook::HookError;
 pub use container::{Container, ContainerRequest, Unsupported};
 pub use exec::{EXEC_ARGUMENT, ExecSpec, exec_app};
 pub use hostname::Hostname;
-pub use network::{Link, NetworkError, Peers, Routes, answer_locally, forward, reset};
+pub use network::{
+    Link, NetworkError, NetworkFault, NodeNetwork, Peers, Routes, answer_locally, forward, reset,
+};
 pub use sandbox::ports::restrict as restrict_listener;
 pub use start::{Isolator, Network, Request, Sandbox, StartError};

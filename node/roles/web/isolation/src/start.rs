@@ -84,7 +84,8 @@ impl Isolator {
             None => container::probe(helper, base),
         };
         let (helper, spawner) = (helper.to_owned(), Spawner::start()?);
-        Ok(Self { helper, spawner, cgroups, sandbox, containers, network: Arc::default() })
+        let network = Arc::new(NodeNetwork::new(containers.is_ok()));
+        Ok(Self { helper, spawner, cgroups, sandbox, containers, network })
     }
 
     /// Why this node cannot enforce all of the sandbox.
@@ -101,12 +102,9 @@ impl Isolator {
         self.containers.as_ref().err()
     }
 
-    /// Restores the containers' NAT after a reload of the firewall. Blocks.
-    ///
-    /// # Errors
-    /// When a tool fails.
-    pub fn maintain_network(&self) -> Result<(), NetworkError> {
-        self.network.maintain()
+    /// The network of containers.
+    pub fn network(&self) -> Arc<NodeNetwork> {
+        Arc::clone(&self.network)
     }
 
     /// Starts a process whose standard streams are pipes.

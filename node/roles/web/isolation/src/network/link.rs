@@ -12,7 +12,8 @@ use rung_runtime::TaskSet;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::nat::{self, IPV6_PREFIX};
+use super::interfaces::Family;
+use super::nat::IPV6_PREFIX;
 use super::relay::{self, INBOUND_PORT, NAME_SUBNET, RELAY, Routes};
 use super::{NetworkError, Slot, dns, tool};
 use crate::container::namespaces;
@@ -59,9 +60,11 @@ impl Link {
         let (index, [high, low]) =
             (ports::label(slot.number.into(), is_sandboxed), slot.number.to_be_bytes());
         // With a fixed MAC address, udev does not replace it while the container starts.
-        let mut outer = format!(
+        // The table `local` precedes the policy routes of VPNs.
+        let outer = format!(
             "link add {name} index {index} address 02:72:75:00:{high:02x}:{low:02x} up type veth \
-             peer name eth0 netns {}\naddress add {gateway}/30 dev {name}\n",
+             peer name eth0 netns {}\naddress add {gateway}/30 dev {name}\n\
+             route add {address} dev {name} table local proto kernel\n",
             path_of(&namespace).display()
         );
         let mut inner = format!(
@@ -69,20 +72,26 @@ impl Link {
              route add default via {gateway}\n"
         );
         let prefix = format!("{IPV6_PREFIX}:{:x}:", slot.number);
+        tool::run("ip", "-batch -", &outer)?;
+        Family::V4.set(&name, "forwarding", "1")?;
         if slot.has_ipv6 {
+            // IPv6 may be on only for the uplink.
+            Family::V6.set(&name, "disable_ipv6", "0")?;
             // Duplicate address detection would delay the first packets by a second.
-            outer += &format!(
-                "address add {prefix}:1/64 dev {name} nodad\naddress add fe80::1/64 dev {name} nodad\n"
+            let outer = format!(
+                "address add {prefix}:1/64 dev {name} nodad\n\
+                 address add fe80::1/64 dev {name} nodad\n\
+                 route add {prefix}:2 dev {name} table local proto kernel\n"
             );
+            tool::run("ip", "-batch -", &outer)?;
             inner += &format!(
                 "address add {prefix}:2/64 dev eth0 nodad\nroute add ::/0 via {prefix}:1\n"
             );
         }
-        tool::run("ip", "-batch -", &outer)?;
-        nat::set("ipv4", &name, "forwarding", "1")?;
         inside(&namespace, || {
             fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
             fs::write("/proc/sys/net/ipv4/ping_group_range", format!("0 {}", i32::MAX))?;
+            Family::V6.set("eth0", "disable_ipv6", "0")?;
             tool::run("ip", "-batch -", &inner)?;
             tool::run("nft", "-f -", &rules(gateway, &prefix, open))
         })?;
@@ -114,6 +123,11 @@ impl Link {
         inside(&self.namespace, || {
             tool::run("ip", "-batch -", &format!("route del default\n{ipv6}"))
         })
+    }
+
+    /// The addresses from which the container receives the load balancer's requests.
+    pub(crate) fn proxy_addresses(&self) -> String {
+        format!("127.0.0.1,::1,{0},::ffff:{0}", self.slot.gateway())
     }
 
     pub fn ip(&self) -> Ipv4Addr {

@@ -1,226 +1,182 @@
-//! Forwards and translates the outbound traffic of containers, and nothing else.
+//! Applies and undoes the changes to the machine that carry the traffic of containers.
 //!
-//! Every step is idempotent, because the nodes of one machine share the result.
+//! Every step starts from the kernel's state, because the nodes of one machine share the result.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
 
-use super::{INTERFACE_PREFIX, NetworkError, tool};
+use super::check::PROBE_ADDRESS;
+use super::forwarding::Forwarding;
+use super::interfaces::{self, Family, Interface};
+use super::{INTERFACE_PREFIX, NetworkError, firewall, tool};
 
 /// Each has 16 bits. None is a default of Docker, Podman or Kubernetes.
 const SUBNETS: [Ipv4Addr; 3] =
     [Ipv4Addr::new(10, 213, 0, 0), Ipv4Addr::new(172, 16, 0, 0), Ipv4Addr::new(198, 19, 0, 0)];
-/// The default networks of Podman and Docker, which may start after Rung or outlive it.
-const ENGINE_SUBNETS: [Ipv4Addr; 3] =
-    [Ipv4Addr::new(10, 88, 0, 0), Ipv4Addr::new(10, 89, 0, 0), Ipv4Addr::new(172, 17, 0, 0)];
-const SUBNET_MASK: u32 = 0xffff_0000;
 /// A unique local prefix of 48 bits.
 pub(super) const IPV6_PREFIX: &str = "fd72:756e:6700";
+const LIST_TABLE: &str = "--stateless list table inet rung";
+const DELETE_TABLE: &str = "table inet rung\ndelete table inet rung\n";
+/// A failing `firewall-cmd` takes seconds, during which no container can start.
+const FIREWALLD_RETRY_DELAY: Duration = Duration::from_secs(20);
 
-/// The segment size is clamped for uplinks with a small MTU.
-const RULES: &str = r#"
-table inet rung
-flush table inet rung
-table inet rung {
-    chain outbound {
-        type nat hook postrouting priority 100;
-        iifname "vrung*" oifname != "vrung*" masquerade
-    }
-    chain forwarded {
-        type filter hook forward priority 0;
-        iifname "vrung*" tcp flags syn tcp option maxseg size set rt mtu
-        oifname "vrung*" ct state new drop
-    }
-}
-"#;
-/// ufw and Docker drop packets in these chains, which another table cannot override.
-const EXCEPTIONS: [&str; 3] = ["INPUT -i vrung+", "FORWARD -i vrung+", "FORWARD -o vrung+"];
-
+#[derive(Default)]
 pub(super) struct Nat {
-    pub subnet: Ipv4Addr,
-    /// Whether the node has a default route for IPv6.
+    /// Whether the node had a default route for IPv6 at the last [`Nat::apply`].
     pub has_ipv6: bool,
-    /// The interfaces whose rule this process has added or removed, by IP version.
-    settled: BTreeSet<(u8, String, bool)>,
+    /// For IPv4 and IPv6.
+    guarded: [BTreeSet<String>; 2],
+    /// The table as it was loaded, and as `nft` then listed it.
+    table: (String, String),
+    firewalld_failed: Option<Instant>,
 }
 
 impl Nat {
-    pub fn install() -> Result<Self, NetworkError> {
-        let candidates = match std::env::var("RUNG_CONTAINER_SUBNET") {
-            Ok(text) => Vec::from_iter(text.strip_suffix("/16").and_then(|it| it.parse().ok())),
-            Err(_) => SUBNETS.to_vec(),
-        };
-        let subnet = free_subnet(&candidates, &routes("route")).ok_or(NetworkError::NoSubnet)?;
-        // Otherwise packets for a container that has exited would take the default route.
-        tool::run("ip", &format!("route replace unreachable {subnet}/16 proto kernel"), "")?;
-        tool::run("nft", "-f -", RULES)?;
-        let mut nat = Self { subnet, has_ipv6: false, settled: BTreeSet::new() };
-        nat.maintain().map(|()| nat)
+    pub fn apply(&mut self, subnet: Ipv4Addr) -> Result<(), NetworkError> {
+        let (mut subnets, own) = (reserved_subnets()?, format!("{subnet}/16"));
+        if !subnets.contains(&own) {
+            // Otherwise packets for a container that has exited would take the default route.
+            Family::V4.ip(&format!("route replace unreachable {own} proto kernel"))?;
+            subnets.push(own);
+        }
+        self.has_ipv6 = has_ipv6_route();
+        let interfaces = Interface::list()?;
+        let v4 = Forwarding::plan(Family::V4, &interfaces, &self.guarded[0], true)?;
+        let v6 = Forwarding::plan(Family::V6, &interfaces, &self.guarded[1], self.has_ipv6)?;
+        self.guarded = [v4.guarded.clone(), v6.guarded.clone()];
+        // With `br_netfilter`, the frames within a bridge pass the same hook.
+        let bridges = interfaces.iter().filter(|it| it.is_bridge());
+        let bridged = bridges.map(|it| format!("iifname {0:?} oifname {0:?} accept", it.name));
+        let script = table(&[bridged.collect(), v4.filter(), v6.filter()].concat().join("\n"));
+        let loaded = tool::read("nft", LIST_TABLE).unwrap_or_default();
+        if script != self.table.0 || loaded != self.table.1 {
+            tool::run("nft", "-f -", &script)?;
+            self.table = (script, tool::read("nft", LIST_TABLE)?);
+        }
+        v4.enable(&subnets)?;
+        v6.enable(&[format!("{IPV6_PREFIX}::/48")])?;
+        self.update_firewalls(true);
+        // Turning the global switch off, as `sysctl --system` may, resets every interface.
+        interfaces::veths().iter().try_for_each(|it| Family::V4.set(it, "forwarding", "1"))
     }
 
-    pub fn maintain(&mut self) -> Result<(), NetworkError> {
-        if uplinks("ipv4").is_empty() {
+    /// Also removes what a killed node or an earlier version has left.
+    pub fn undo(&mut self) -> Result<(), NetworkError> {
+        let subnets = reserved_subnets()?;
+        if subnets.is_empty() && tool::read("nft", LIST_TABLE).is_err() {
             return Ok(());
         }
-        if tool::run("nft", "list chain inet rung outbound", "").is_err() {
-            tracing::info!("restoring the NAT rules of containers");
-            tool::run("nft", "-f -", RULES)?;
+        let interfaces = Interface::list()?;
+        for (family, guarded) in [Family::V4, Family::V6].into_iter().zip(&self.guarded) {
+            Forwarding::plan(family, &interfaces, guarded, false)?.undo()?;
         }
-        let any = format!("{:032} 00 ", 0);
-        self.has_ipv6 |=
-            routes("ipv6_route").lines().any(|it| it.starts_with(&any) && !it.ends_with(" lo"));
-        let table = routes("route");
-        let unused = ENGINE_SUBNETS.into_iter().filter_map(|it| free_subnet(&[it], &table));
-        self.forward(4, &Vec::from_iter(unused.chain([self.subnet]).map(|it| format!("{it}/16"))))?;
-        add_exceptions("iptables");
-        if self.has_ipv6 {
-            self.forward(6, &[format!("{IPV6_PREFIX}::/48")])?;
-            enable_ipv6_forwarding()?;
-            add_exceptions("ip6tables");
+        *self = Self::default();
+        self.update_firewalls(false);
+        tool::run("nft", "-f -", DELETE_TABLE)?;
+        for subnet in subnets {
+            Family::V4.ip(&format!("route del unreachable {subnet} proto kernel"))?;
         }
         Ok(())
     }
 
-    /// Lets replies pass from each interface to the containers. A routing rule, which a firewall
-    /// reload leaves alone, prohibits all other forwarding unless the machine is a router anyway.
-    fn forward(&mut self, version: u8, subnets: &[String]) -> Result<(), NetworkError> {
-        let family = format!("ipv{version}");
-        let is_router = setting(&family, "default", "forwarding") == "1";
-        // systemd-networkd removes the rules of other protocols.
-        let rule = |text: String| match tool::run(
-            "ip",
-            &format!("-{version} rule {text} protocol kernel"),
-            "",
-        ) {
-            Err(NetworkError::Tool(_, why))
-                if why.contains("File exists") || why.contains("No such file") =>
-            {
-                Ok(())
-            }
-            result => result,
-        };
-        for name in uplinks(&family) {
-            let forwards = setting(&family, &name, "forwarding") == "1";
-            let key = (version, name.clone(), is_router);
-            if self.settled.contains(&key) && (forwards || version == 6) {
-                continue;
-            }
-            if is_router {
-                rule(format!("del pref 32001 iif {name} prohibit"))?;
-            } else {
-                for to in subnets {
-                    rule(format!("add pref 32000 to {to} lookup main suppress_prefixlength 0"))?;
-                }
-                if !forwards {
-                    rule(format!("add pref 32001 iif {name} prohibit"))?;
-                }
-            }
-            if version == 4 {
-                set(&family, &name, "forwarding", "1")?;
-            }
-            self.settled.remove(&(version, name, !is_router));
-            self.settled.insert(key);
+    /// A failure stops no container, because it may need no exception.
+    fn update_firewalls(&mut self, is_needed: bool) {
+        if let Err(error) = firewall::update_iptables(is_needed) {
+            tracing::warn!(%error, "cannot update the exceptions for containers in iptables");
         }
-        let present = interfaces(&family);
-        self.settled.retain(|it| it.0 != version || present.contains(&it.1));
-        // Turning the global switch off, as `sysctl --system` may, resets every interface.
-        for name in present.iter().filter(|it| version == 4 && it.starts_with(INTERFACE_PREFIX)) {
-            // Its container may have just exited.
-            let _ = set(&family, name, "forwarding", "1");
-        }
-        Ok(())
-    }
-}
-
-/// IPv6 has only a global switch, which would make the interfaces discard their advertised routes.
-fn enable_ipv6_forwarding() -> Result<(), NetworkError> {
-    if setting("ipv6", "all", "forwarding") == "1" {
-        return Ok(());
-    }
-    let uplinks = uplinks("ipv6");
-    for name in uplinks.iter().filter(|it| setting("ipv6", it, "accept_ra") == "1") {
-        set("ipv6", name, "accept_ra", "2")?;
-    }
-    set("ipv6", "all", "forwarding", "1")?;
-    let mut hosts = uplinks.iter().map(String::as_str).chain(["default"]);
-    hosts.try_for_each(|name| set("ipv6", name, "forwarding", "0"))
-}
-
-/// Where the program is missing or unusable, so are the firewalls that depend on it.
-fn add_exceptions(program: &'static str) {
-    for rule in EXCEPTIONS {
-        let run = |verb| tool::run(program, &format!("-w 5 {verb} {rule} -j ACCEPT"), "");
-        if let Err(error) = run("-C").or_else(|_| run("-I")) {
-            return tracing::debug!(%error, "no firewall exception for containers was added");
+        if self.firewalld_failed.is_none_or(|it| it.elapsed() > FIREWALLD_RETRY_DELAY)
+            && let Err(error) = firewall::update_firewalld(is_needed)
+        {
+            tracing::warn!(%error, "cannot update the zone of containers in firewalld");
+            self.firewalld_failed = is_needed.then(Instant::now);
         }
     }
 }
 
-pub(super) fn interfaces(family: &str) -> BTreeSet<String> {
-    let entries = fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten();
-    entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect()
+/// The segment size is clamped for uplinks with a small MTU. NAT skips invalid and untracked
+/// packets, which would leave with a private address. In postrouting, the node's own neighbor
+/// discovery has a veth as both interfaces.
+fn table(guards: &str) -> String {
+    format!(
+        r#"{DELETE_TABLE}table inet rung {{
+            counter probes {{}}
+            chain forwarded {{
+                type filter hook forward priority 0;
+                iifname "vrung*" tcp flags syn tcp option maxseg size set rt mtu
+                oifname "vrung*" ct state established,related accept
+                oifname "vrung*" drop
+                iifname "vrung*" accept
+                {guards}
+            }}
+            chain outbound {{
+                type nat hook postrouting priority 100;
+                iifname "vrung*" oifname != "vrung*" masquerade
+            }}
+            chain translated {{
+                type filter hook postrouting priority 200;
+                iifname "vrung*" ip daddr {PROBE_ADDRESS} ip ttl 1 counter name probes drop
+                iifname "vrung*" ct status snat accept
+                iifname "vrung*" oifname != "vrung*" drop
+            }}
+        }}
+        "#
+    )
 }
 
-fn uplinks(family: &str) -> BTreeSet<String> {
-    let mut names = interfaces(family);
-    names.retain(|it| {
-        !it.starts_with(INTERFACE_PREFIX) && !matches!(&**it, "all" | "default" | "lo")
-    });
-    names
+pub(super) fn has_ipv6_route() -> bool {
+    let routes = fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default();
+    let any = format!("{:032} 00 ", 0);
+    routes.lines().any(|it| it.starts_with(&any) && !it.ends_with(" lo"))
 }
 
-fn setting(family: &str, interface: &str, name: &str) -> String {
-    let path = format!("/proc/sys/net/{family}/conf/{interface}/{name}");
-    fs::read_to_string(path).unwrap_or_default().trim().to_owned()
+/// The subnets of all nodes on this machine.
+fn reserved_subnets() -> Result<Vec<String>, NetworkError> {
+    // Without `table all`, this fails until the main table has a route.
+    let routes = Family::V4.ip("route show table all type unreachable proto kernel")?;
+    let subnets = routes.lines().filter_map(|it| it.split_whitespace().next_back());
+    Ok(subnets.filter(|it| it.ends_with("/16")).map(String::from).collect())
 }
 
-pub(super) fn set(
-    family: &str,
-    interface: &str,
-    name: &str,
-    value: &str,
-) -> Result<(), NetworkError> {
-    Ok(fs::write(format!("/proc/sys/net/{family}/conf/{interface}/{name}"), value)?)
+pub(super) fn choose_subnet() -> Result<Ipv4Addr, NetworkError> {
+    let candidates = match std::env::var("RUNG_CONTAINER_SUBNET") {
+        Ok(text) => Vec::from_iter(text.strip_suffix("/16").and_then(|it| it.parse().ok())),
+        Err(_) => SUBNETS.to_vec(),
+    };
+    // Those of a VPN's table are avoided if possible.
+    let all = Family::V4.ip("route show table all")?;
+    let main = Vec::from_iter(all.lines().filter(|it| !it.contains(" table "))).join("\n");
+    [all, main].iter().find_map(|it| free_subnet(&candidates, it)).ok_or(NetworkError::NoSubnet)
 }
 
-fn routes(table: &str) -> String {
-    fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default()
-}
-
-/// The first candidate that overlaps no route. VPNs split the default route, so those shorter than
-/// 8 bits do not count.
+/// The first candidate that overlaps no unicast route. VPNs split the default route, so those
+/// shorter than 8 bits do not count.
 fn free_subnet(candidates: &[Ipv4Addr], routes: &str) -> Option<Ipv4Addr> {
-    let used = Vec::from_iter(routes.lines().filter_map(|line| {
-        let fields = Vec::from_iter(line.split_whitespace());
-        let address = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok().map(u32::from_be);
-        let (network, mask) = address(1).zip(address(7))?;
-        let is_foreign = fields[0] != "*" && !fields[0].starts_with(INTERFACE_PREFIX);
-        (is_foreign && mask.leading_ones() >= 8).then_some((network, mask & SUBNET_MASK))
+    let foreign = routes.lines().filter(|it| !it.contains(INTERFACE_PREFIX));
+    let used = Vec::from_iter(foreign.filter_map(|line| {
+        let destination = line.split(' ').next()?;
+        let (network, bits) = destination.split_once('/').unwrap_or((destination, "32"));
+        let bits = bits.parse::<u32>().ok().filter(|it| *it >= 8)?;
+        Some((network.parse::<Ipv4Addr>().ok()?.to_bits(), bits.min(16)))
     }));
     let is_free = |it: u32| {
-        it & !SUBNET_MASK == 0 && used.iter().all(|(network, mask)| (it ^ network) & mask != 0)
+        it.trailing_zeros() >= 16
+            && used.iter().all(|&(network, bits)| (it ^ network).leading_zeros() < bits)
     };
     candidates.iter().copied().find(|it| is_free(it.to_bits()))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_subnet_overlaps_no_route_of_another_network() {
-        for (interface, network, bits, expected) in [
-            ("eth0", [10, 0, 0, 0], 24, 0),
-            ("tun0", [0, 0, 0, 0], 1, 0),
-            ("vrung7", [10, 213, 0, 28], 30, 0),
-            ("*", [10, 213, 0, 0], 16, 0),
-            ("eth0", [10, 0, 0, 0], 8, 1),
-            ("eth0", [10, 213, 9, 0], 24, 1),
-        ] {
-            let (network, mask) = (u32::from_ne_bytes(network), (u32::MAX << (32 - bits)).to_be());
-            let route = format!("{interface}\t{network:08X}\t0\t1\t0\t0\t0\t{mask:08X}");
-            assert_eq!(free_subnet(&SUBNETS, &route), Some(SUBNETS[expected]), "{route}");
-        }
+#[test]
+fn the_subnet_overlaps_no_route_of_another_network() {
+    for (route, expected) in [
+        ("10.0.0.0/24 dev eth0", 0),
+        ("0.0.0.0/1 dev tun0", 0),
+        ("10.213.0.28/30 dev vrung7", 0),
+        ("unreachable 10.213.0.0/16 proto kernel", 0),
+        ("10.0.0.0/8 via 192.0.2.1 dev eth0", 1),
+        ("10.213.9.1 dev wg0 table 52", 1),
+    ] {
+        assert_eq!(free_subnet(&SUBNETS, route), Some(SUBNETS[expected]), "{route}");
     }
 }
