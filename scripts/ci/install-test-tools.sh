@@ -175,6 +175,23 @@ install_mediawiki() {
     rm -rf "$scratch"
 }
 
+# Only unpacked: installing the packages would enable their services on this machine.
+# tests/containers/hosts.py mounts the files in its own namespaces.
+install_firewalls() {
+    local folder=$clients_dir/firewalls libraries=(dbus-daemon python3-firewall python3-nftables)
+    [ "$(id -u)" = 0 ] || return 0
+    dpkg -s "${libraries[@]}" &>/dev/null || install_packages --no-install-recommends "${libraries[@]}"
+    [ ! -d "$folder" ] || return 0
+    rm -rf "$folder.new"
+    mkdir -p "$folder.new"
+    apt-get update -qq
+    (cd "$folder.new" && apt-get download -qq firewalld ufw)
+    find "$folder.new" -maxdepth 1 -name '*.deb' -exec dpkg-deb --extract {} "$folder.new" ';' -delete
+    [ ! -d "$folder.new/lib" ] || cp -a "$folder.new/lib" "$folder.new/usr"
+    cp "$folder.new"/usr/share/ufw/{ufw.conf,iptables/*.rules} "$folder.new/etc/ufw"
+    mv "$folder.new" "$folder"
+}
+
 # A second major version, for the tests of `ctl db upgrade`. In /usr/lib/postgresql, the nodes of
 # all other tests would prefer it.
 install_postgres_17() {
@@ -199,6 +216,7 @@ else
     install_tools
     install_clients
     install_job_libraries
+    install_firewalls
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq

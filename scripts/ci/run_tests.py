@@ -58,7 +58,7 @@ PROMISES = re.compile(
 # These need tools that only `long` installs, or take longer than the whole slice.
 ONLY_LONG = re.compile(
     r"mediawiki::|pretix::|unleash::|db_upgrade::|redis_jobs::|django_rails_and_laravel|capacity::"
-    r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus|engine move faults"
+    r"|differential (?!short|routing)|data_of_the_released_versions|fuzz corpus|engine move faults|containers forms"
 )
 MOVE_FAULTS = ["migrate", "kill-copy", "kill-indexes", "kill-verify", "kill-catch-up", "kill-switch"]
 # These get a network namespace, because a node with containers changes the firewall.
@@ -254,7 +254,7 @@ def container_jobs(python: str, environment: dict[str, str]) -> list[Job]:
     variables = environment | {"PYTHONPATH": str(ROOT / "scripts/bench")}
     return [
         Job(f"cluster containers {part}", [python, "tests/containers/main.py", part], ROOT, variables)
-        for part in ("compose", "network", "podman", "upgrade")
+        for part in ("compose", "forms", "hosts", "network", "podman", "upgrade")
     ]
 
 

@@ -9,17 +9,20 @@ import tempfile
 from pathlib import Path
 
 import compose
+import forms
+import hosts
 import network
 import podman
 import upgrade
-from support import run
+from support import released, run
 
-PARTS = {"podman": podman.test, "network": network.test, "upgrade": upgrade.test, "compose": compose.test}
+PARTS = {it.__name__: it.test for it in (compose, forms, hosts, network, podman, upgrade)}
+RELEASES = {"forms": forms.RELEASES, "upgrade": [upgrade.RELEASE]}
 
 
 def main():
     part = sys.argv[1]
-    if os.geteuid() != 0 or (part == "upgrade" and not upgrade.released().exists()):
+    if os.geteuid() != 0 or not all(released(it).exists() for it in RELEASES.get(part, [])):
         assert os.environ.get("CI") != "true", "CI=true allows no skips: run as root, with RUNG_RELEASED"
         print(f"SKIPPED containers {part}: it needs root, and the upgrade needs RUNG_RELEASED")
         return

@@ -1,6 +1,7 @@
 """Containers and apps from source stay apart, and the node is no router, whatever the firewall has."""
 
 import re
+import subprocess
 
 from harness import cluster, wait_for
 from support import (
@@ -13,7 +14,6 @@ from support import (
     neighbor,
     root,
     run,
-    write,
 )
 
 PRIVATE_HOST = "192.0.2.9"
@@ -58,10 +58,11 @@ def test(binaries):
         addresses = deploy_all(rung)
         check(rung, addresses, outside)
 
-        # A firewall without any rule. The node takes the chain for its own, and so restores nothing.
-        write("empty.nft", "flush ruleset\ntable inet rung { chain outbound {}; }\n")
-        run("nft -f empty.nft")
-        check(rung, addresses, outside)
+        # A firewall without any rule. The node cannot replace a table that another process owns.
+        with subprocess.Popen(["nft", "--interactive"], stdin=subprocess.PIPE, text=True) as owner:
+            print("flush ruleset; add table inet rung { flags owner; }", file=owner.stdin, flush=True)
+            wait_for("the empty table", lambda: "flags owner" in run("nft list ruleset"))
+            check(rung, addresses, outside)
 
         run("nft flush ruleset; iptables -P FORWARD DROP")
         source = ["run", "box", "--", "sh", "-c", f"sleep 1 | nc -w 2 {OUTSIDE} 9000"]

@@ -1,7 +1,9 @@
 """Images from this machine's files, and a host outside the node."""
 
 import contextlib
+import hashlib
 import http.client
+import json
 import os
 import re
 import shutil
@@ -15,12 +17,12 @@ NODE, OUTSIDE = "203.0.113.5", "203.0.113.1"
 # Port 9000 returns the client's address, and port 9002 resets each connection.
 SERVER = """
 import select, socket, struct
-peer, reset = (socket.create_server(("", port)) for port in (9000, 9002))
+peer, reset = (socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True) for port in (9000, 9002))
 while True:
     for listener in select.select([peer, reset], [], [])[0]:
         client, address = listener.accept()
         if listener is peer:
-            client.sendall(address[0].encode())
+            client.sendall(address[0].removeprefix("::ffff:").encode())
         else:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.close()
@@ -82,20 +84,60 @@ def get(rung, host, path="/"):
     return None
 
 
+def doctor(rung, check):
+    findings = json.loads(run(f"{rung.folder}/ctl --data {rung.nodes[0].data} doctor -o json || true"))
+    return [it for it in findings if it["check"] == check]
+
+
+def released(commit):
+    return Path(os.environ.get("RUNG_RELEASED", "/nonexistent"), commit)
+
+
+def unpack(commit):
+    run(f"mkdir {commit}; cd {commit}; for it in rungd ctl; do xz -dc {released(commit)}/$it.xz >$it; chmod +x $it; done")
+    return Path(commit)
+
+
+def upgrade_command(binaries):
+    run(f"strip -o new {binaries}/rungd")
+    return ["upgrade", "--allow-downtime", "--to", "new", "--sha256", hashlib.sha256(Path("new").read_bytes()).hexdigest()]
+
+
+def network_settings():
+    """Everything that a node with containers may change on its machine."""
+    return run("""
+        ip rule; ip -6 rule; ip -4 route show table all; nft --stateless list ruleset
+        grep -H . /proc/sys/net/ipv?/conf/*/*forwarding
+    """).splitlines()
+
+
+@contextlib.contextmanager
+def background(*command):
+    with subprocess.Popen(command) as process:
+        try:
+            yield process.pid
+        finally:
+            process.kill()
+
+
+@contextlib.contextmanager
+def server():
+    """Runs `SERVER` in a new network namespace, and yields its process ID."""
+    with background("unshare", "--net", sys.executable, "-c", SERVER) as pid:
+        wait_for("the server", lambda: f":{9002:X} " in Path(f"/proc/{pid}/net/tcp6").read_text())
+        yield pid
+
+
 @contextlib.contextmanager
 def neighbor(interface, own, address):
     """Connects a host that runs `SERVER`, and yields the prefix of commands for it."""
-    with subprocess.Popen(["unshare", "--net", sys.executable, "-c", SERVER]) as host:
-        try:
-            wait_for("its namespace", lambda: os.readlink(f"/proc/{host.pid}/ns/net") != os.readlink("/proc/self/ns/net"))
-            there = f"nsenter -n -t {host.pid}"
-            run(f"""
-                ip link add {interface} up type veth peer name eth0 netns {host.pid}
-                ip address add {own}/24 dev {interface}
-                {there} ip link set eth0 up
-                {there} ip address add {address}/24 dev eth0
-                {there} ip route add default via {own}
-            """)
-            yield there
-        finally:
-            host.kill()
+    with server() as pid:
+        there = f"nsenter -n -t {pid}"
+        run(f"""
+            ip link add {interface} up type veth peer name eth0 netns {pid}
+            ip address add {own}/24 dev {interface}
+            {there} ip link set eth0 up
+            {there} ip address add {address}/24 dev eth0
+            {there} ip route add default via {own}
+        """)
+        yield there

@@ -1,12 +1,21 @@
 """A container of 0.5.0 keeps its volume's data and owners, and never becomes a plain image."""
 
-import hashlib
 import os
 import shutil
 from pathlib import Path
 
 from harness import CtlError, cluster, wait_for
-from support import build, deploy, expect, get, root, run, write
+from support import (
+    build,
+    deploy,
+    expect,
+    get,
+    root,
+    run,
+    unpack,
+    upgrade_command,
+    write,
+)
 
 START = """
 set -e
@@ -15,22 +24,18 @@ cd /data
 exec su app -c 'httpd -f -p 8000 -h /data/db'
 """
 LIST = ["run", "box", "--", "sh", "-c", "stat -c %u:%g:%a /data/db /data/db/*"]
-
-
-def released():
-    return Path(os.environ.get("RUNG_RELEASED", "/nonexistent"), "57c453e")
+RELEASE = "57c453e"
 
 
 def test(binaries):
     write(root("box") / "start", START)
     build("box", 'EXPOSE 8000\nCMD ["sh", "/start"]')
-    run(f"mkdir old tools; for it in rungd ctl; do xz -dc {released()}/$it.xz >old/$it; chmod +x old/$it; done")
-    run(f"strip -o new {binaries}/rungd")
-    upgrade = ["upgrade", "--allow-downtime", "--to", "new", "--sha256", hashlib.sha256(Path("new").read_bytes()).hexdigest()]
+    upgrade = upgrade_command(binaries)
+    os.mkdir("tools")
     # The node lacks a working `nft` at first.
     shutil.copy("/bin/false", "tools/nft")
     os.environ["PATH"] = f"{Path('tools').resolve()}:{os.environ['PATH']}"
-    with cluster(Path("old")) as rung:
+    with cluster(unpack(RELEASE)) as rung:
         deploy(rung, "box", 'image.reference = "box"\nvolume.dirs = ["/data"]')
         page = get(rung, "box.test")
         assert page

@@ -39,8 +39,10 @@ def use_network(server):
     check("it sees its memory limit", limit == str(64 << 20), limit)
     server.run("ufw disable; nft flush ruleset; ufw --force enable")
     wait_for("it calls that server after a reload of the firewall", call)
-    server.run("systemctl restart systemd-networkd; ctl app rm box; ufw disable")
-    check("the server is not a router", "prohibit" in server.run("ip rule"))
+    server.run("systemctl restart systemd-networkd")
+    check("the server is not a router", "blackhole" in server.run("ip rule"))
+    server.run("ctl app rm box; ufw disable")
+    wait_for("the routing rules are removed", lambda: "blackhole" not in server.run("ip rule"))
 
 
 def test(site):
