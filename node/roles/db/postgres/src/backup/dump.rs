@@ -1,5 +1,6 @@
 //! Backups, by PostgreSQL's own tools.
 
+mod column_options;
 mod defaults;
 mod properties;
 mod script;

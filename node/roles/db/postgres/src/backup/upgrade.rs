@@ -8,19 +8,18 @@ mod fence;
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 
 use rung_proto::NodeId;
 
-use crate::backup::dump::{program_as, restore_with};
+use crate::Problem;
+use crate::backup::dump::{program, restore_with};
 use crate::failover::gate::Gate;
 use crate::server::cluster::Cluster;
 use crate::server::home::Home;
 use crate::server::install::has_extension;
-use crate::server::process::{output, run};
+use crate::server::process::run;
 use crate::server::sql::{Admin, quoted};
-use crate::{Problem, SUPERUSER};
 
 pub use fence::{FenceToken, fence, unfence};
 
@@ -33,12 +32,6 @@ const CHECKSUM: &str = "checksum";
 /// The note with the system identifier of the database's first version.
 const LINEAGE: &str = "lineage";
 const RESTORE: &str = "restore";
-/// One dumped table that has PostgreSQL's internal column option.
-const VERSIONED_TABLE: &str = "SELECT format('%s.%I', relnamespace::regnamespace, relname)
-    FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
-    WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't' AND NOT attisdropped
-        AND attoptions::text LIKE '%pg_attver=%'
-        AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e') LIMIT 1";
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UpgradeError {
@@ -164,29 +157,12 @@ impl Transfer<'_> {
         Ok(admin.put_notes(&[(LINEAGE, &lineage), (CHECKSUM, &checksum)]).await?)
     }
 
-    /// The new version's `pg_dump`, unless its minor release is too old for the source. PostgreSQL
-    /// 15.20 has an internal column option, which 17.10 dumps and then cannot load.
-    async fn pg_dump(&self) -> Result<Command, Problem> {
-        let of = |major| {
-            let mut dump =
-                program_as(SUPERUSER, major, self.target, "pg_dump", &self.source.sockets)?;
-            dump.args(["--no-publications", "--no-subscriptions", "--quote-all-identifiers"]);
-            dump.args(["-d", self.database]).env("PGCONNECT_TIMEOUT", "20");
-            Ok::<_, Problem>(dump)
-        };
-        let admin = Admin::in_database(&self.source.sockets, self.database).await?;
-        let (old, new) = (admin.major().await?, self.target.major()?);
-        let Some(table) = admin.rows(VERSIONED_TABLE).await?.concat().pop() else { return of(new) };
-        let mut probe = of(new)?;
-        probe.args(["--schema-only", "--table", &table]);
-        let is_too_old = output(probe).await?.iter().any(|line| line.contains("pg_attver="));
-        of(if is_too_old { old } else { new })
-    }
-
     /// Writes the dump, and returns the script for what a dump omits.
     async fn dump(&self, options: &[&str]) -> Result<String, Problem> {
         let file = self.files[0].try_clone().map_err(|error| Problem::because("a file", error))?;
-        let mut dump = self.pg_dump().await?;
+        let mut dump = program(self.target, "pg_dump", &self.source.sockets)?;
+        dump.args(["--no-publications", "--no-subscriptions", "--quote-all-identifiers"]);
+        dump.args(["-d", self.database]).env("PGCONNECT_TIMEOUT", "20");
         dump.args(["-Fc", "-Z1"]).args(options).stdout(file);
         run(dump).await?;
         self.source.admin().await?.session_defaults(self.database, self.database).await

@@ -42,7 +42,12 @@ async fn restore_foreign(lab: &Lab, schema: &str) -> Result<Vec<String>, Problem
     );
     execute(lab, "hosted", schema);
     let dump = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&dump, as_superuser(lab, "pg_dump", &["-Fc", "hosted"])).unwrap();
+    let mut bytes = as_superuser(lab, "pg_dump", &["-Fc", "hosted"]);
+    // A recent `pg_dump` would omit the option under its real name.
+    while let Some(at) = memchr::memmem::find(&bytes, b"xx_attver") {
+        bytes[at..at + 2].copy_from_slice(b"pg");
+    }
+    std::fs::write(&dump, bytes).unwrap();
     execute(lab, "postgres", "DROP DATABASE hosted");
     execute(lab, "postgres", "DROP ROLE admin, reader");
     let script = tempfile::tempfile().unwrap();
@@ -82,6 +87,26 @@ async fn a_foreign_dump_is_restored_with_all_its_data_or_not_at_all() {
         assert!(problem.0.contains(cause), "{problem}");
         assert_eq!(lab.ask(content).await, Ok(vec![(99, 5)]));
     }
+    internal_column_options_are_dropped(&lab).await;
+}
+
+async fn internal_column_options_are_dropped(lab: &Lab) {
+    let text = "ALTER TABLE ONLY t ALTER COLUMN a SET (pg_attver=1);";
+    let schema = format!(
+        "CREATE TABLE t (\"two\nlines\" text PRIMARY KEY); INSERT INTO t VALUES ('{text}');
+        COMMENT ON TABLE t IS '\n{text}\n';
+        CREATE MATERIALIZED VIEW m (a) AS TABLE t;
+        UPDATE pg_attribute SET attoptions = '{{xx_attver=7}}'
+            WHERE attrelid = 't'::regclass AND attnum = 1;
+        UPDATE pg_attribute SET attoptions = '{{xx_attver=7,n_distinct=5}}'
+            WHERE attrelid = 'm'::regclass AND attnum = 1"
+    );
+    restore_foreign(lab, &schema).await.unwrap();
+    let intact = format!(
+        "SELECT count(*)::int, 0 FROM m, pg_attribute WHERE 'n_distinct=5' = ANY (attoptions)
+            AND a = '{text}' AND obj_description('t'::regclass) = '\n{text}\n'"
+    );
+    assert_eq!(lab.ask(&intact).await, Ok(vec![(1, 0)]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

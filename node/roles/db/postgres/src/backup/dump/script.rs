@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::properties;
+use super::{column_options, properties};
 use crate::Problem;
 use crate::server::account::account;
 use crate::server::home::Home;
@@ -162,6 +162,9 @@ pub async fn write(
     }
     writeln!(script, "\\set ON_ERROR_STOP on\n\\set ON_ERROR_ROLLBACK off\n\\warn {MARKER}none")
         .map_err(file_error)?;
+    let script = script.try_clone().map_err(file_error)?;
+    let edit = tokio::task::spawn_blocking(move || column_options::remove_internal(&script));
+    edit.await.map_err(io::Error::other).flatten().map_err(file_error)?;
     Ok(skipped)
 }
 
