@@ -32,10 +32,18 @@ const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
         END LOOP;
     END $$;
     CREATE SCHEMA IF NOT EXISTS public";
-/// Gives the planner statistics. An index on a function that needs a `search_path` must not fail the
-/// restore here.
+/// Gives the planner statistics. A table that fails, for example because an indexed function needs
+/// a `search_path`, is reported and does not fail the restore.
 const ANALYZE: &str = "RESET search_path; SET client_min_messages = error;
-    DO $$ BEGIN ANALYZE; EXCEPTION WHEN OTHERS THEN NULL; END $$";
+    DO $$ DECLARE one regclass; BEGIN
+        FOR one IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND NOT relispartition
+            AND relpersistence <> 't' AND has_schema_privilege(relnamespace, 'USAGE')
+        LOOP BEGIN
+            EXECUTE format('ANALYZE %s', one);
+        EXCEPTION WHEN OTHERS THEN
+            RAISE INFO 'rung-skipped the planner statistics of %: %', one, SQLERRM;
+        END; END LOOP;
+    END $$";
 /// What an app may have set for its sessions does not hold for a restore.
 pub(super) const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c synchronous_commit=on \
     -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
@@ -157,6 +165,9 @@ pub async fn found(
     let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
     admin.provide(database).await?;
     crate::server::schema_version::install(&primary(home, leads), database).await;
-    replace(home, &primary(home, leads), database, script, |_| false).await?;
+    let log = |line: &str| {
+        script::note(line).inspect(|note| tracing::warn!(role = "db", "skipped {note}")).is_some()
+    };
+    replace(home, &primary(home, leads), database, script, log).await?;
     admin.withdraw(instead).await
 }

@@ -66,12 +66,16 @@ async fn a_foreign_dump_is_restored_with_all_its_data_or_not_at_all() {
         GRANT SELECT ON t TO reader; GRANT INSERT ON t TO PUBLIC;
         ALTER DEFAULT PRIVILEGES FOR ROLE admin GRANT SELECT ON TABLES TO reader;
         ALTER DATABASE hosted SET work_mem = 77;
+        CREATE FUNCTION picky(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+            AS 'BEGIN RETURN n / (current_query() !~ ''ANALY[Z]E'')::int; END';
+        CREATE TABLE odd AS SELECT 1 AS n; CREATE INDEX ON odd (picky(n));
         SELECT lo_from_bytea(7, 'large')";
     let skipped = restore_foreign(&lab, hosted).await.unwrap().join("\n");
     for expected in ["--locale de", "event trigger audit", "\"pg_buffercache\"", "role \"reader\""]
     {
         assert!(skipped.contains(expected), "{skipped}");
     }
+    assert!(skipped.contains("planner statistics of odd: division by zero"), "{skipped}");
     let content = "SELECT count(*)::int, length(lo_get(7)) FROM t \
         WHERE name OPERATOR(vendor.=) 'ADA' AND has_table_privilege('public', 't', 'INSERT')";
     assert_eq!(lab.ask(content).await, Ok(vec![(99, 5)]));

@@ -81,6 +81,11 @@ fn classify(line: &str) -> Entry<'_> {
     Entry::Restore(section, id)
 }
 
+/// The skipped item that a line of `psql`'s standard error reports.
+pub fn note(line: &str) -> Option<&str> {
+    line.strip_prefix("INFO:  rung-skipped ")
+}
+
 /// Collects what a restore skips, from the table of contents and from the errors of `psql`.
 #[derive(Debug, Default)]
 pub struct Skipped {
@@ -95,6 +100,10 @@ impl Skipped {
     pub fn consume(&mut self, line: &str) -> bool {
         if let Some(name) = line.strip_prefix(MARKER) {
             self.section = SECTIONS.into_iter().find(|section| format!("{section:?}") == name);
+            return true;
+        }
+        if let Some(note) = note(line) {
+            self.add(note.to_owned());
             return true;
         }
         let Some(section) = self.section.filter(|section| !section.is_required()) else {
