@@ -35,6 +35,11 @@ SCHEMA = """
 """
 QUERIES = [f"SELECT * FROM {it}" for it in ("done", "parent", "child", "keyless", "everything")]
 QUERIES.append("SELECT id, n FROM bulk")
+# The engines assign different OIDs to these names.
+NAMES = """
+    CREATE TABLE names (class regclass PRIMARY KEY, type regtype, schema regnamespace);
+    INSERT INTO names VALUES ('child'::regclass, 'int8'::regtype, 'public'::regnamespace)
+"""
 # The output of ctl at which each fault strikes. A phase that is too short to be shown falls to the next.
 LAST = "pause new transactions"
 FAULTS = {
@@ -177,6 +182,7 @@ def main():
         urls = [node.ctl("db", "url", "shop").strip() for node in rung.nodes]
         with psycopg.connect(urls[0], autocommit=True) as db:
             db.execute(SCHEMA)
+            db.execute(NAMES)
             for at in range(0, rows, 4 * ROWS_PER_MIB):
                 last = min(at + 4 * ROWS_PER_MIB, rows) - 1
                 db.execute(f"INSERT INTO bulk SELECT n, n, repeat(md5(n::text), 31) FROM generate_series({at}, {last}) n")
@@ -205,6 +211,7 @@ def main():
         assert all(it.on_embedded and it.on_postgres for it in clients)
         with psycopg.connect(urls[1]) as db:
             compare(db, [it for client in clients for it in client.committed], rows)
+            assert db.execute("TABLE names").fetchall() == [("child", "bigint", "public")]
             assert db.execute("SELECT has_parameter_privilege('session_replication_role', 'SET')").fetchone() == (False,)
             assert db.execute("SELECT count(*) FROM pg_stats WHERE tablename = 'bulk'").fetchone() == (3,)
         [path] = re.findall(r"the final backup is (\S+)", " ".join(it["note"] for it in result["steps"]))

@@ -18,9 +18,10 @@ use tracker::{KeyValue, Keys, Table};
 use crate::executor::write_copy_text;
 use crate::schema::names::quote;
 use crate::script::{HEAD, ScriptError};
-use crate::system::type_text;
+use crate::system::{name_shown, type_text};
 use crate::{
-    Column, Context, Executor, PgType, Relation, RelationKind, SqlError, TypeUse, encode_text,
+    Catalog, Column, Context, Executor, PgType, Relation, RelationKind, SqlError, TypeUse,
+    encode_text,
 };
 
 /// Until the last script, this column holds the rowid of a table without a primary key.
@@ -31,7 +32,7 @@ const KEYS_PER_STATEMENT: usize = 1000;
 pub enum MirrorError {
     #[error(transparent)]
     Interrupted(#[from] Interruption),
-    #[error("the changes of the table {0} cannot be tracked, because of its column types or names")]
+    #[error("the changes of the table {0} cannot be tracked, because of its column names")]
     Unsupported(String),
     #[error(transparent)]
     Script(ScriptError),
@@ -182,6 +183,7 @@ struct Transfer<'a> {
     /// The names of `columns` in SQLite.
     sources: Vec<String>,
     context: Context,
+    catalog: &'a Catalog,
 }
 
 impl<'a> Transfer<'a> {
@@ -198,7 +200,19 @@ impl<'a> Transfer<'a> {
             columns.extend_from_slice(&key);
             sources.extend_from_slice(&table.key);
         }
-        Self { name, table, key, columns, sources, context: Context::new("", "") }
+        let (context, catalog) = (Context::new("", ""), &*tracker.catalog);
+        Self { name, table, key, columns, sources, context, catalog }
+    }
+
+    /// Types such as `regclass` are sent by name, because PostgreSQL assigns other OIDs.
+    fn encode(&self, out: &mut Vec<u8>, value: ValueRef<'_>, of: &TypeUse) -> Result<(), SqlError> {
+        if let ValueRef::Integer(oid) = value
+            && let Some(name) = name_shown(self.catalog, &of.base, oid)
+        {
+            out.extend_from_slice(name.as_bytes());
+            return Ok(());
+        }
+        encode_text(out, value, of, &self.context)
     }
 
     fn copy(&self) -> String {
@@ -231,7 +245,7 @@ impl<'a> Transfer<'a> {
                     ValueRef::Null => line.extend_from_slice(b"\\N"),
                     value => {
                         text.clear();
-                        encode_text(&mut text, value, &column.data_type, &self.context)?;
+                        self.encode(&mut text, value, &column.data_type)?;
                         write_copy_text(&mut line, &text, b'\t');
                     }
                 }
@@ -244,7 +258,7 @@ impl<'a> Transfer<'a> {
     fn write_delete(&self, keys: &Keys, out: &mut dyn Write) -> Result<(), ScriptError> {
         let literal = |(value, Column { data_type, .. }): (&KeyValue, &Column)| {
             let mut text = Vec::new();
-            encode_text(&mut text, value.get(), data_type, &self.context)?;
+            self.encode(&mut text, value.get(), data_type)?;
             let text = String::from_utf8_lossy(&text).replace('\'', "''");
             Ok(format!("'{text}'::{}", type_text(&data_type.base, data_type.modifier)))
         };

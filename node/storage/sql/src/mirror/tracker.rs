@@ -119,10 +119,6 @@ impl Table {
     fn read(connection: &Connection, catalog: &Catalog, name: &str) -> Result<Self, MirrorError> {
         let relation = catalog.relation(name);
         let unsupported = || MirrorError::Unsupported(name.to_owned());
-        let mut types = relation.iter().flat_map(|it| &it.columns).map(|it| &it.data_type.base);
-        if types.any(|it| it.is_named_oid()) {
-            return Err(unsupported());
-        }
         let (mut names, mut key, mut columns) = (Vec::new(), Vec::new(), Vec::new());
         connection.pragma(Some("main"), "table_xinfo", name, |row| {
             let name: String = row.get("name")?;
