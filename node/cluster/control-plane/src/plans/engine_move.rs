@@ -79,6 +79,8 @@ pub(super) fn plan(
             apply(format!("remove {target}"), UpgradeCommand::AbortMove),
             run(&format!("permit writes to {name}"), MoveStep::Unfence, u64::MAX),
             apply("resume transactions".to_owned(), UpgradeCommand::SetPaused { paused: false }),
+            // If there was no fence, the first run has left the writer alone.
+            run("stop tracking changes", MoveStep::Unfence, u64::MAX),
         ],
     }))
 }

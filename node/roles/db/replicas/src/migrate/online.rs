@@ -1,6 +1,7 @@
 //! The jobs of a move to PostgreSQL under traffic. `DESIGN.md` explains why it loses no write.
 
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ impl MoveError {
 pub struct Move {
     /// Present between the copy and the last round.
     source: Mutex<Option<Source>>,
+    /// Set on the only node that has begun the copy. Either the fence or the rollback takes it.
+    fence_permit: Arc<AtomicBool>,
     note: Mutex<String>,
 }
 
@@ -103,6 +106,10 @@ impl MoveJob {
             let result = match step {
                 MoveStep::Check { .. } => self.check().await,
                 MoveStep::Copy | MoveStep::Finish => Box::pin(self.load(step)).await,
+                // No fence exists or can follow, so clients need not wait for a busy writer.
+                MoveStep::Unfence if self.shared.fence_permit.swap(false, Ordering::SeqCst) => {
+                    Ok(())
+                }
                 MoveStep::Unfence => loop {
                     // Nothing else would let the app in again.
                     match async { unfence(&self.shard()?, self.operation).await }.await {
@@ -140,6 +147,7 @@ impl MoveJob {
         let loader = Loader { primary: &primary, scratch: &scratch.home, database: &self.database };
         let source = match step {
             MoveStep::Copy if loader.begin().await? => {
+                self.shared.fence_permit.store(true, Ordering::SeqCst);
                 self.shared.report("taking a snapshot");
                 Source::open(self.shard()?, &self.replicas.storage.backups.spool()).await?
             }
@@ -214,7 +222,7 @@ impl MoveJob {
     }
 
     async fn finish(&self, source: Source, loader: &Loader<'_>) -> Result<(), MoveError> {
-        let rows = source.fence(self.operation).await?;
+        let rows = source.fence(self.operation, Arc::clone(&self.shared.fence_permit)).await?;
         let last = |pipe| {
             source.write(pipe, move |mirror, out| {
                 mirror.write_changes(&rows, out)?;

@@ -2,6 +2,7 @@
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -85,7 +86,11 @@ impl Source {
     }
 
     /// Makes the database refuse all statements, and then works like [`Source::advance`].
-    pub async fn fence(&self, operation: OperationId) -> Result<ChangedRows, MoveError> {
+    pub async fn fence(
+        &self,
+        operation: OperationId,
+        permit: Arc<AtomicBool>,
+    ) -> Result<ChangedRows, MoveError> {
         let activity = || {
             let it = self.shard.status();
             (it.drafts == 0 && it.queued == 0 && !it.in_transaction)
@@ -104,6 +109,9 @@ impl Source {
             let rows = executor.take_changes(&tracker)?;
             if rows.count() > MAX_LIVE_ROWS {
                 return Err(MoveError::Behind);
+            }
+            if !permit.swap(false, Ordering::SeqCst) {
+                return Err(Interruption::Canceled.into());
             }
             executor.set_moved(true, operation.0).map_err(MirrorError::from)?;
             Ok(rows)
