@@ -26,7 +26,7 @@ use crate::offsite::ReplicaBackup;
 use crate::reconcile::{Observed, Placement, placement, shard_of, switched};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
-use crate::{archive, compactor, group, recover, scrub};
+use crate::{archive, compactor, group, move_fence, recover, scrub};
 
 /// A recovery may be copying the whole database, and no successor may start before it has ended.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -88,6 +88,7 @@ struct OpenShard {
     step: Option<AbortHandle>,
     archiver: Option<(ArchiveSetting, Child)>,
     analyzer: Option<Child>,
+    fence_check: Option<Task<()>>,
     backup: ReplicaBackup,
     _compactor: Child,
     _role_changes: Task<()>,
@@ -141,7 +142,7 @@ impl Actor for ReplicaActor {
             let wanted = shard_of(&self.record, &now.state);
             let rate = wanted.and_then(|it| lifecycle::copy_rate(it, &now.state, &now.view));
             open.shard.group().limit_copy_rate(rate);
-            open.maintain_sql(&self.record, &now, cx);
+            open.maintain_sql(&self.storage, &self.record, &now, cx);
             open.change_members(&self.storage, &self.record, &now, cx);
             open.follow_archive_setting(&self.storage, &self.record, &now, cx);
         }
@@ -296,15 +297,17 @@ impl OpenShard {
             step: None,
             archiver: None,
             analyzer: None,
+            fence_check: None,
             backup: ReplicaBackup::default(),
             _role_changes: role_changes,
             _activity: rung_runtime::spawn(activity),
         }
     }
 
-    /// Applies the time limit of migrations, and runs the analyzer on an SQL database's primary.
+    /// Applies the time limit of migrations, and runs the background work of an SQL database's primary.
     fn maintain_sql(
         &mut self,
+        storage: &Storage,
         record: &ReplicaRecord,
         now: &Observed,
         cx: &Context<ReplicaMessage>,
@@ -319,8 +322,12 @@ impl OpenShard {
         {
             self.analyzer
                 .get_or_insert_with(|| cx.child(crate::analyzer::spec(self.shard.clone())));
+            self.fence_check.get_or_insert_with(|| {
+                let state = storage.host.control.watch_state();
+                rung_runtime::spawn(move_fence::clear(self.shard.clone(), record.clone(), state))
+            });
         } else {
-            self.analyzer = None;
+            (self.analyzer, self.fence_check) = (None, None);
         }
     }
 

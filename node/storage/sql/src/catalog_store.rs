@@ -74,10 +74,7 @@ pub fn load_catalog(connection: &Connection) -> Result<Catalog, SqlError> {
     }
     catalog.shard = crate::sharding::shard_number(connection)?;
     catalog.regex_indexes = crate::executor::RegexIndexes::load(connection).map_err(store_error)?;
-    catalog.has_moved = connection
-        .prepare_cached("SELECT EXISTS (SELECT 1 FROM _rung_meta WHERE key = 'has_moved')")
-        .and_then(|mut statement| statement.query_row([], |row| row.get(0)))
-        .map_err(store_error)?;
+    catalog.has_moved = moved_by(connection)?.is_some();
     let mut statement =
         connection.prepare_cached("SELECT name, body FROM _rung_relations").map_err(store_error)?;
     let rows = statement
@@ -118,6 +115,15 @@ fn read_sequence(row: &Row<'_>) -> rusqlite::Result<(String, Sequence)> {
             owned_by: owner_table.zip(owner_column),
         },
     ))
+}
+
+pub(crate) fn moved_by(connection: &Connection) -> Result<Option<u64>, SqlError> {
+    let operation = connection
+        .prepare_cached(
+            "SELECT max(CAST(value AS integer)) FROM _rung_meta WHERE key = 'has_moved'",
+        )
+        .and_then(|mut statement| statement.query_row([], |row| row.get::<_, Option<i64>>(0)));
+    Ok(operation.map_err(store_error)?.map(i64::cast_unsigned))
 }
 
 /// Notes whether the rows are elsewhere from now on.

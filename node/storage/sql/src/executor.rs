@@ -406,6 +406,17 @@ impl Executor {
         catalog_store::note_moved(&self.connection, has_moved, operation)
     }
 
+    /// The operation whose fence is set. This does not load the catalog.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub fn moved_by(&self) -> Result<Option<u64>, SqlError> {
+        match catalog_store::load_version(&self.connection)? {
+            0 => Ok(None),
+            _ => catalog_store::moved_by(&self.connection),
+        }
+    }
+
     /// The schema was changed by other ways than statements.
     pub(crate) fn schema_changed(&mut self) {
         self.writes_anything();

@@ -13,7 +13,7 @@ use rung_postgres::{Home, found};
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ShardError};
 use rung_sql::Executor;
-use rung_storage::blocking;
+use rung_storage::{BLOCKING_FENCE, blocking};
 use tokio::runtime::Handle;
 
 use crate::Replicas;
@@ -21,8 +21,6 @@ use crate::backup::{failed, local_replica, scratch_file};
 
 /// How long clients may be paused for a large database.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// Identifies the fence, in place of an operation. Earlier releases wrote the same value.
-const FENCE: u64 = 1;
 const FAILED: &str = "the database was not migrated";
 
 /// Loads an embedded database into the PostgreSQL database `to`, and closes the source to clients,
@@ -56,12 +54,12 @@ pub async fn to_postgres(
         let began = Instant::now();
         if executor.catalog().map_err(|error| failed(FAILED, error))?.has_moved {
             // An earlier attempt was never switched to, or the source would be gone.
-            executor.set_moved(false, FENCE).map_err(|error| failed(FAILED, error))?;
+            executor.set_moved(false, BLOCKING_FENCE).map_err(|error| failed(FAILED, error))?;
         }
         let (script, bytes) = write_script(executor, script)?;
         let loading = load(&home, is_primary, &names, script);
         runtime.block_on(loading)?;
-        executor.set_moved(true, FENCE).map_err(|error| failed(FAILED, error))?;
+        executor.set_moved(true, BLOCKING_FENCE).map_err(|error| failed(FAILED, error))?;
         let paused_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         Ok(MoveDone { bytes, paused_ms })
     };
