@@ -31,6 +31,19 @@ MODULES = ["state", "apply", "queries", "decisions", "plans", "reconcile"]
 POSTGRES = ROOT / "node/roles/db/postgres/src"
 # The same for PostgreSQL. The crate's root defines the first two names.
 POSTGRES_PARTS = ["Problem", "SUPERUSER", "server", "failover", "backup", "citus"]
+DATABASE = "node/roles/db"
+# The same for the proxy and the embedded engine, whose other modules count as part of `backend`.
+PROXY_LAYERS = ["protocol", "routing"]
+EMBEDDED_LAYERS = ["backend", "spread", "session", "wire"]
+# The crates of the database role that each one may depend on, also indirectly. "" is the listener.
+DATABASE_CRATES = {
+    "/wire": set(),
+    "/postgres": set(),
+    "/embedded": {"/wire"},
+    "/proxy": {"/wire", "/postgres"},
+    "/replicas": {"/wire", "/postgres", "/proxy"},
+    "": {"/wire", "/postgres", "/proxy", "/embedded"},
+}
 # The same for the two crates of the host.
 HOST_LAYERS = {
     "host": ["machine", "cluster", "leader", "handle"],
@@ -221,6 +234,38 @@ class Host(unittest.TestCase):
     def test_only_rungd_uses_the_assembly(self):
         pairs = [*dependencies(of_tests=False), *dependencies(of_tests=True)]
         self.assertEqual({crate for crate, used in pairs if used == "node/host/assembly"}, {"node"})
+
+
+class Database(unittest.TestCase):
+    pairs = tuple(dependencies(of_tests=False))
+
+    def reachable(self, crate):
+        found = {crate}
+        while more := {used for user, used in self.pairs if user in found} - found:
+            found |= more
+        return found - {crate}
+
+    def test_its_crates_depend_only_on_lower_ones(self):
+        for name, allowed in DATABASE_CRATES.items():
+            used = {it for it in self.reachable(DATABASE + name) if it.startswith(DATABASE)}
+            self.assertEqual(used, {DATABASE + it for it in allowed}, name)
+
+    def test_the_proxy_does_not_depend_on_the_embedded_engine(self):
+        engine = {"node/storage/sql", "node/storage/shard"}
+        self.assertEqual(self.reachable(f"{DATABASE}/proxy") & engine, set())
+        self.assertLess(engine, self.reachable(DATABASE))
+
+    def test_the_imports_and_calls_of_the_proxy_point_down(self):
+        modules = tuple(crate_modules(ROOT / DATABASE / "proxy/src"))
+        imports = [it for pair in modules for it in upward_imports(*pair, PROXY_LAYERS)]
+        self.assertEqual(imports + list(upward_calls(modules, PROXY_LAYERS)), [])
+
+    def test_the_imports_of_the_embedded_engine_point_down(self):
+        modules = tuple(crate_modules(ROOT / DATABASE / "embedded/src"))
+        others = {module[0] for module, _ in modules} - set(EMBEDDED_LAYERS)
+        for module, code in modules:
+            path = ("backend", *module[1:]) if module[0] in others else module
+            self.assertEqual(list(upward_imports(path, code, [*others, *EMBEDDED_LAYERS])), [], module)
 
 
 class Postgres(unittest.TestCase):
