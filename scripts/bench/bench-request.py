@@ -5,8 +5,8 @@
 
 The app has the request mix of docs/how-to/plan-capacity.md without uploads, which the other stack
 has no store for. Idle time and PostgreSQL's servers count, but the app's own CPU time and memory
-do not. The contenders take turns, and the others are idle meanwhile.
-Needs root, nginx, pgbouncer, postgresql, redis-server,
+do not. The contenders take turns, and the others are idle meanwhile. The primaries and the cache
+are on n1. Needs root, linux-perf, nginx, pgbouncer, postgresql, redis-server,
 rabbitmq-server, python3-psycopg and python3-pika, and TMPDIR on a real disk.
 """
 
@@ -20,10 +20,9 @@ import sys
 import time
 from collections import Counter
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
-from harness import BIN, cluster, record, wait_for
+from harness import BIN, cluster, record, require
 from one_site import (
     ROWS_PER_MIB,
     SETTLE_SECONDS,
@@ -31,8 +30,10 @@ from one_site import (
     balancers,
     create_site,
     descendants,
+    pin_primaries,
 )
 from peer_stack import stack
+from switches import count_switches, servers
 
 WARMUP_SECONDS = 3
 TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
@@ -48,13 +49,9 @@ class Contender:
     with_children: bool
 
     def processes(self) -> list[int]:
-        found = []
-        for pid in (child for root in self.pids for child in descendants(root)):
-            with contextlib.suppress(OSError):
-                is_server = Path(f"/proc/{pid}/comm").read_text() == "postgres\n"
-                if self.with_children or is_server or pid in self.pids:
-                    found.append(pid)
-        return found
+        if self.with_children:
+            return [child for root in self.pids for child in descendants(root)]
+        return servers(self.pids)
 
     def cpu(self) -> Counter[tuple[int, str]]:
         """Nanoseconds by process and thread name. Threads that have exited count as "other"."""
@@ -85,6 +82,8 @@ class Contender:
 class Sample:
     rate: float
     p99_ms: float
+    # Context switches per request, voluntary or not.
+    switches: float
     # Milliseconds per request, by process and thread name.
     costs: dict[tuple[int, str], float]
 
@@ -98,21 +97,22 @@ def measure(it: Contender, rate: float, seconds: int) -> Sample:
     load.balancers = it.balancers
     with load.running():
         time.sleep(WARMUP_SECONDS)
-        first, used = len(load.latencies), it.cpu()
-        time.sleep(seconds)
-        times, before, used = sorted(load.latencies[first:]), used, it.cpu()
+        with count_switches(it.processes()) as switches:
+            first, used = len(load.latencies), it.cpu()
+            time.sleep(seconds)
+            times, before, used = sorted(load.latencies[first:]), used, it.cpu()
     if load.failures:
         sys.exit(f"{it.name}: {len(load.failures)} requests failed")
     used.subtract(before)
     costs = {key: ns / 1e6 / len(times) for key, ns in used.items()}
-    return Sample(len(times) / seconds, times[len(times) * 99 // 100] * 1000, costs)
+    return Sample(len(times) / seconds, times[len(times) * 99 // 100] * 1000, switches.total / len(times), costs)
 
 
 def report(it: Contender, samples: list[Sample]) -> None:
     median = sorted(samples, key=lambda sample: sample.cost)[len(samples) // 2]
     p99 = statistics.median(sample.p99_ms for sample in samples)
     print(
-        f"  {it.name}: {median.rate:.0f}/s, {median.cost:.2f} ms of CPU time each "
+        f"  {it.name}: {median.rate:.0f}/s, {median.cost:.2f} ms of CPU time and {median.switches:.0f} switches each "
         f"({1000 / median.cost:.0f} per CPU second), p99 {p99:.0f} ms, {it.memory_mib():.0f} MiB"
     )
     names = {name for _, name in median.costs}
@@ -128,6 +128,16 @@ def record_engines(measurement: str, contenders: list[Contender], costs: list[fl
             record(f"{engine} engine, {measurement}", {"Rung": cost, **peer}, is_cost=True)
 
 
+def compare_builds(engines: list[str], builds: list[Path], costs: list[float], switches: list[float]) -> None:
+    for number, engine in enumerate(engines):
+        first = number * len(builds)
+        for other, build in enumerate(builds[1:], first + 1):
+            print(
+                f"  {engine}: {builds[0]} takes {costs[first] / costs[other]:.2f} of the CPU time "
+                f"and {switches[first] / switches[other]:.2f} of the switches of {build}"
+            )
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, nargs="+", default=[BIN])
@@ -138,12 +148,14 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=16, help="of the database")
     parser.add_argument("--no-stack", action="store_true", help="compare only builds of Rung")
     options = parser.parse_args()
+    require("linux-perf")
     rows, contenders = options.mib * ROWS_PER_MIB, []
     with contextlib.ExitStack() as cleanup:
         for engine, binaries in itertools.product(options.engines, options.bin):
             rung = cleanup.enter_context(cluster(binaries, nodes=3))
+            rung.ctl("role", "add", "n1", "cache")
             create_site(rung, 1, rows, uploads=False, engine=engine)
-            wait_for("three replicas of each store", partial(rung.ctl, "can-lose", "1"))
+            pin_primaries(rung)
             pids = [node.process.pid for node in rung.nodes]
             contenders.append(Contender(f"{binaries}, {engine}", balancers(rung), pids, False))
         if not options.no_stack:
@@ -169,6 +181,9 @@ def main() -> None:
             costs = [statistics.median(sample.cost for sample in samples) for samples in zip(*rounds)]
             load = "saturated" if rate == float("inf") else f"{rate:.0f} a second"
             record_engines(f"{load}: CPU ms each", contenders, costs)
+            switches = [statistics.median(sample.switches for sample in samples) for samples in zip(*rounds)]
+            record_engines(f"{load}: context switches each", contenders, switches)
+            compare_builds(options.engines, options.bin, costs, switches)
         record_engines("memory: MiB", contenders, [it.memory_mib() for it in contenders])
 
 

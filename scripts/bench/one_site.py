@@ -12,11 +12,12 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psycopg
-from harness import Cluster
+from harness import Cluster, wait_for
 
 APP = Path(__file__).with_name("one_site_app.py")
 TABLE = "CREATE TABLE items (id int PRIMARY KEY, body bytea)"
@@ -122,6 +123,13 @@ def create_site(
         for _ in range(shards - 1):
             rung.ctl("shard", "split", "site")
         fill(db, rows)
+
+
+def pin_primaries(rung: Cluster) -> None:
+    """Moves the site's primaries to n1, because their places affect what a request costs."""
+    wait_for("three replicas of each store", partial(rung.ctl, "can-lose", "1"))
+    for store in ("site", "redis/site", "queue/site"):
+        wait_for(f"the primary of {store}", partial(rung.ctl, "promote", "n1", "--database", store, "-o", "json"))
 
 
 def fill(db: psycopg.Connection[Any], rows: int) -> None:
