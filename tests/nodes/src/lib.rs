@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rung_consensus::{ByteStream, Consensus, ConsensusConfig, MeshNetwork, SNAPSHOT_STREAM};
+use rung_consensus::{
+    ByteStream, Consensus, ConsensusConfig, MeshNetwork, QUERY_STREAM, SNAPSHOT_STREAM,
+};
 use rung_proto::{Generation, Incarnation, NodeId};
 use rung_transport::{
     CallHandler, CallRefusal, CertificateAuthority, Handlers, IncomingCall, KeyPair, Mesh,
@@ -51,6 +53,10 @@ impl BaseNode {
             None => serve_raft(for_calls.consensus.get().unwrap(), call),
         });
         let stream: StreamHandler = Arc::new(move |from, kind, header, stream| {
+            if kind == QUERY_STREAM {
+                let consensus = for_streams.consensus.get().unwrap();
+                return MeshNetwork::serve_query(consensus, from.node, header, stream);
+            }
             if kind != SNAPSHOT_STREAM {
                 return for_streams.streams.get().unwrap()(from, kind, header, stream);
             }
@@ -66,7 +72,9 @@ impl BaseNode {
             dir: dir.join("groups"),
             disk: Arc::new(RealDisk),
             wal: wal.clone(),
-            network: Arc::new(MeshNetwork::new(mesh.clone(), RAFT_SERVICE)),
+            network: Arc::new(
+                MeshNetwork::new(mesh.clone(), RAFT_SERVICE).with_query_streams(|| true),
+            ),
         };
         let consensus = services.consensus.get_or_init(|| Consensus::start(config)).clone();
         Self { id, mesh, wal, consensus, services }

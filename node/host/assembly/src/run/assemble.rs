@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use rand::RngExt;
 use rung_consensus::{Consensus, ConsensusConfig, MeshNetwork};
 use rung_control_plane::State;
+use rung_control_plane::state::formats::QUERY_STREAMS_FORMAT;
 use rung_host::cluster::bundles::Bundles;
 use rung_host::cluster::control::{Control, Generations};
 use rung_host::cluster::control_machine::Published;
@@ -192,13 +193,16 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
     let limits = NodeLimits::new(beginning.settings.limits);
     let MeshParts { mesh, services, streams, membership, membership_actor } =
         start_mesh(&beginning, &data, incarnation, &published, generation, &limits, &cell)?;
+    let state = published.state.subscribe();
+    let network = MeshNetwork::new(mesh.clone(), service::RAFT)
+        .with_query_streams(move || state.borrow().format >= QUERY_STREAMS_FORMAT);
     let consensus = Consensus::start(ConsensusConfig {
         node: beginning.node,
         generation,
         dir: data.join("groups"),
         disk: Arc::new(RealDisk),
         wal: wal.clone(),
-        network: Arc::new(MeshNetwork::new(mesh.clone(), service::RAFT)),
+        network: Arc::new(network),
     });
     let control = Control::new(
         beginning.node,

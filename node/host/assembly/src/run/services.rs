@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use rung_api::soft::NodeSoftState;
-use rung_consensus::ByteStream;
+use rung_consensus::{ByteStream, MeshNetwork};
 use rung_control_plane::state::sealed::ClusterKey;
 use rung_host::Host;
 use rung_host::cluster::follow;
 use rung_host::cluster::protocol::{
     ControlGroupRequest, FetchBundle, JoinRequest, LeaderAnswer, LeaderRequest, STREAM_BUNDLE,
-    STREAM_FOLLOW, STREAM_LOG_SEARCH, STREAM_LOGS, STREAM_SNAPSHOT, decode, service,
+    STREAM_FOLLOW, STREAM_LOG_SEARCH, STREAM_LOGS, STREAM_QUERY, STREAM_SNAPSHOT, decode, service,
 };
 use rung_host::handle::host::start_failure;
 use rung_host::leader::requests::check_clock;
@@ -97,6 +97,10 @@ fn serve<F: Future<Output = Result<Bytes, CallRefusal>> + Send + 'static>(
 
 fn register_streams(running: &Node) -> Result<(), Failure> {
     let node = &running.host;
+    let consensus = node.consensus.clone();
+    node.serve_streams(STREAM_QUERY, move |peer, header, stream| {
+        MeshNetwork::serve_query(&consensus, peer.node, header, stream);
+    })?;
     let (consensus, tasks) = (node.consensus.clone(), node.tasks.clone());
     node.serve_streams(STREAM_SNAPSHOT, move |peer, header, stream| {
         let consensus = consensus.clone();

@@ -86,6 +86,8 @@ pub mod actor {
 pub const STREAM_HTTP: StreamKind = StreamKind(1);
 /// A snapshot of a group.
 pub const STREAM_SNAPSHOT: StreamKind = StreamKind(2);
+/// The read barrier of a replica.
+pub const STREAM_QUERY: StreamKind = rung_consensus::QUERY_STREAM;
 /// A bundle, asked for by its digest.
 pub const STREAM_BUNDLE: StreamKind = StreamKind(3);
 /// The control state, followed.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
+mod barriers;
 mod client;
 mod cluster;
 mod copy;
