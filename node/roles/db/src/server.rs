@@ -119,7 +119,14 @@ impl Server {
 
     /// Serves a stream of the kind of links that another node has opened.
     pub fn serve_stream(&self, peer: PeerIdentity, header: Bytes, stream: MeshStream) {
-        self.pool.spawn(rung_db_embedded::serve_link(self.embedded.clone(), peer, header, stream));
+        let mesh = rung_transport::is_data_thread().then(tokio::runtime::Handle::current);
+        self.pool.spawn(rung_db_embedded::serve_link(
+            self.embedded.clone(),
+            peer,
+            header,
+            stream,
+            mesh,
+        ));
     }
 
     /// Serves a stream that another node has opened to a server of PostgreSQL here. It is relayed

@@ -10,6 +10,7 @@ use rung_db_wire::statistics::count;
 use rung_shard::Cancel;
 use rung_sql::{SqlError, SqlState, Statement};
 use rung_transport::{MeshStream, PeerIdentity};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::answers::AnswerForm;
@@ -25,9 +26,21 @@ const PARSED: NonZeroUsize = NonZeroUsize::new(64).expect("it is not zero");
 const MAX_PARSED: usize = 16 * 1024;
 /// Rows travel in pieces of that size.
 const PIECE: usize = 256 * 1024;
+/// The largest request that the mesh's thread parses.
+const MAX_SMALL_BYTES: usize = 4 * 1024;
 
 /// Serves a stream that another node has opened.
-pub async fn serve(shared: Arc<Shared>, peer: PeerIdentity, header: Bytes, mut stream: MeshStream) {
+///
+/// Small writes outside transactions are served on `mesh`, the thread that drives the stream, which
+/// saves two wakeups. The shard passes the long ones to its writer. Other requests could delay that
+/// thread's streams, so the session returns to the caller's thread for them.
+pub async fn serve(
+    shared: Arc<Shared>,
+    peer: PeerIdentity,
+    header: Bytes,
+    mut stream: MeshStream,
+    mesh: Option<Handle>,
+) {
     match Header::decode(&header).map(|header| header.purpose) {
         Some(Purpose::Cancel { process, secret }) => {
             shared.cancel_here(process, secret);
@@ -39,15 +52,32 @@ pub async fn serve(shared: Arc<Shared>, peer: PeerIdentity, header: Bytes, mut s
                 stream.abort(CODE_REFUSED);
                 return;
             };
-            let mut session = Served {
+            let mut session = Box::new(Served {
                 local: LocalSession::new(&shared, shard, &database),
                 shared,
                 database,
                 frames: Frames::new(stream),
                 known: CallForms::default(),
                 parsed: LruCache::new(PARSED),
+                pending: None,
+            });
+            let result = loop {
+                let mut result =
+                    session.run(|is_small_write| !is_small_write || mesh.is_none()).await;
+                if let Some(mesh) = mesh.as_ref().filter(|_| session.pending.is_some()) {
+                    let writes = async move {
+                        (session.run(|is_small_write| is_small_write).await, session)
+                    };
+                    let Ok(returned) = rung_net::run_on(mesh, Box::pin(writes)).await else {
+                        return;
+                    };
+                    (result, session) = returned;
+                }
+                if session.pending.is_none() {
+                    break result;
+                }
             };
-            if let Err(error) = session.run().await {
+            if let Err(error) = result {
                 tracing::debug!(peer = %peer.node, %error, "a database peer connection closed");
             }
             session.local.rollback().await;
@@ -65,15 +95,24 @@ struct Served {
     frames: Frames,
     known: CallForms,
     parsed: LruCache<String, Statement>,
+    /// A request that was left for the other thread.
+    pending: Option<(Kind, Bytes)>,
 }
 
 impl Served {
-    /// Answers until the other node ends the stream.
-    async fn run(&mut self) -> Result<(), FrameError> {
+    /// Answers until the other node ends the stream, or a request is left `pending`.
+    async fn run(&mut self, accepts: impl Fn(bool) -> bool) -> Result<(), FrameError> {
         let mut shutdown = self.shared.shutdown.subscribe();
         loop {
+            let pending = self.pending.take();
+            let next = async {
+                match pending {
+                    Some(frame) => Ok(frame),
+                    None => self.frames.next().await,
+                }
+            };
             let (kind, body) = tokio::select! {
-                frame = self.frames.next() => frame?,
+                frame = next => frame?,
                 _ = shutdown.wait_for(|ends| *ends) => return Ok(()),
                 // The end of the stream says so.
                 () = self.local.locks_lost(), if self.local.lock_life().is_some() => return Ok(()),
@@ -81,6 +120,10 @@ impl Served {
             if kind == Kind::Cancel {
                 // It came after what it was meant for had ended.
                 continue;
+            }
+            if !accepts(is_small_write(kind, &body)) {
+                self.pending = Some((kind, body));
+                return Ok(());
             }
             let Some((left, body)) = split_deadline(&body) else {
                 return Err(FrameError::Malformed(body.len()));
@@ -186,6 +229,13 @@ impl Served {
         let form = form.encode().map_err(|error| FrameError::Broken(error.to_string()))?;
         self.frames.send(Kind::Answer, &[&form]).await
     }
+}
+
+fn is_small_write(kind: Kind, frame: &Bytes) -> bool {
+    let request = || Request::decode(&split_deadline(frame)?.1);
+    kind == Kind::Request
+        && frame.len() <= MAX_SMALL_BYTES
+        && matches!(request(), Some(Request::Write { .. }))
 }
 
 /// Nobody cancels by this way here.
