@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -27,7 +26,7 @@ use openraft::raft::{
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Sleep, sleep, sleep_until};
+use tokio::time::sleep;
 
 use crate::commit_batch::CommitBatch;
 use crate::contacts::{Contacts, Stamp};
@@ -461,7 +460,7 @@ struct Pipeline<'s, S> {
     last: Option<RaftLogId>,
     /// A message that says no more than that entries are committed, and how long it waits
     /// for the next one that has some.
-    held: Option<(AppendEntriesRequest<Types>, Pin<Box<Sleep>>)>,
+    held: Option<(AppendEntriesRequest<Types>, BoxFuture<'static, ()>)>,
     batch: CommitBatch,
     answered: u64,
     ended: bool,
@@ -517,8 +516,10 @@ where
                 Poll::Ready(Some(request)) if self.says_only_what_is_committed(&request) => {
                     let until = self.held.take().map(|(_, until)| until);
                     let until = until.unwrap_or_else(|| match self.peer.batch_period() {
-                        Some(period) => Box::pin(sleep_until(rung_sched::tick_within(period))),
-                        None => Box::pin(sleep(self.peer.commit_delay().unwrap_or(HELD))),
+                        Some(period) => {
+                            rung_sched::sleep_until(rung_sched::tick_within(period)).boxed()
+                        }
+                        None => sleep(self.peer.commit_delay().unwrap_or(HELD)).boxed(),
                     });
                     self.held = Some((request, until));
                 }
