@@ -53,7 +53,7 @@ LARGE_SUITES = re.compile(r" test (copies|db|amqp)$|rung_bundle scripts")
 # Every CI run checks these promises to users, before its slice of the other cluster tests.
 PROMISES = re.compile(
     r"quick start|how-to|containers (compose|network)|released_data::|upgrades::the_latest_release_|db_reads::"
-    r"|backlog libraries"
+    r"|actor_tree::|backlog libraries"
 )
 # These need tools that only `long` installs, or take longer than the whole slice.
 ONLY_LONG = re.compile(

@@ -1,5 +1,6 @@
 //! What a user sees of real clusters, also when parts of them die.
 
+mod actor_tree;
 mod actors;
 mod alerts;
 mod app_metrics;
