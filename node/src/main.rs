@@ -24,6 +24,7 @@ use rung_assembly::node::traces;
 use rung_assembly::{Node, NodeBackend, RoleActors};
 use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
+use rung_host::handle::host::start_failure;
 use rung_host::machine::data_dir::DataDir;
 use rung_host::machine::open_files;
 use rung_host::{Host, NodeRole, Subsystem};
@@ -137,20 +138,17 @@ fn print_failure(failure: &Failure) {
 }
 
 fn run(options: &Options, process: &Process, role_log: Arc<RoleLog>) -> Result<(), Failure> {
-    let internal = |what: &str, error: &dyn std::fmt::Display| {
-        Failure::new(Code::Internal, what).because(error)
-    };
     let recovery = options.restore.prepare(&options.data)?;
     let data = Arc::new(DataDir::open(&options.data)?);
     reserve::make_room(&data);
     let is_prioritized = std::env::var_os("RUNG_PRIORITY").is_none_or(|value| value != "off");
     let _priority = is_prioritized.then(rung_sched::Priority::acquire);
     let runtime = rung_sched::core_runtime(core_threads())
-        .map_err(|error| internal("the core runtime could not start", &error))?;
+        .map_err(|error| start_failure("the core runtime could not start", &error))?;
     let watchdog = Watchdog::start(WatchdogConfig::default(), |stall| {
         tracing::error!(?stall, "an event loop stalled");
     })
-    .map_err(|error| internal("the watchdog could not start", &error))?;
+    .map_err(|error| start_failure("the watchdog could not start", &error))?;
     let _watch = watchdog.watch("core", runtime.handle(), true);
     let tasks = rung_runtime::TaskSet::new();
     tasks.spawn_on(rung_sched::monitor(), runtime.handle());
@@ -176,15 +174,12 @@ async fn serve(
     role_log: Arc<RoleLog>,
     recovery: Option<Recovery>,
 ) -> Result<(), Failure> {
-    let internal = |what: &str, error: &dyn std::fmt::Display| {
-        Failure::new(Code::Internal, what).because(error)
-    };
     rung_launcher::ignore_hangup()
-        .map_err(|error| internal("cannot install the signal handlers", &error))?;
+        .map_err(|error| start_failure("cannot install the signal handlers", &error))?;
     let mut terminate = signal(SignalKind::terminate())
-        .map_err(|error| internal("cannot install the signal handlers", &error))?;
+        .map_err(|error| start_failure("cannot install the signal handlers", &error))?;
     let mut interrupt = signal(SignalKind::interrupt())
-        .map_err(|error| internal("cannot install the signal handlers", &error))?;
+        .map_err(|error| start_failure("cannot install the signal handlers", &error))?;
     let (node, storage, upgrades, actors) = tokio::select! {
         started = start(options, process, data, role_log, recovery) => started?,
         _ = terminate.recv() => return Ok(()),
@@ -245,7 +240,7 @@ async fn serve(
         () = std::future::ready(()) => match is_upgrading {
             true => {
                 rung_cgroups::Cgroups::close();
-                Err(internal("the node could not restart", &process.restart()))
+                Err(start_failure("the node could not restart", &process.restart()))
             }
             false => Ok(()),
         },

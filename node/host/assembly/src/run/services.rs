@@ -35,11 +35,6 @@ const FETCH_WAIT: std::time::Duration = std::time::Duration::from_secs(120);
 /// What the mesh's handlers find the node by, once it is there.
 pub(crate) type HostCell = Arc<OnceLock<Weak<Host>>>;
 
-/// The node, unless it is still starting or has ended.
-fn found(cell: &HostCell) -> Option<Arc<Host>> {
-    cell.get().and_then(Weak::upgrade)
-}
-
 fn encode<T: Serialize>(value: &T) -> Bytes {
     Bytes::from(encoding::encode(value))
 }
@@ -233,7 +228,7 @@ async fn fetch_bundle(
 /// What a joiner may ask: to be admitted, or for a new certificate.
 pub(crate) fn join_handler(cell: HostCell) -> JoinHandler {
     Arc::new(move |body, address| -> BoxFuture<'static, Result<Bytes, Failure>> {
-        let node = found(&cell);
+        let node = cell.get().and_then(Weak::upgrade);
         async move {
             let node =
                 node.ok_or_else(|| Failure::new(Code::Unreachable, "the node is starting"))?;
