@@ -49,7 +49,10 @@ pub async fn run(control: Control, mesh: Mesh, me: NodeId, known: impl Fn() -> V
             }
         }
         // Whatever comes first: the loop looks again at everything.
-        let _ = timeout(Duration::from_millis(300), leadership.changed()).await;
+        tokio::select! {
+            _ = leadership.changed() => {}
+            () = rung_sched::tick(Duration::from_millis(300)) => {}
+        }
     }
 }
 
