@@ -82,6 +82,7 @@ impl Host {
         let finding = reports::damage(self.name(), store, what, is_rebuilt);
         let lifetime = if is_rebuilt { RETENTION } else { RETENTION / 20 };
         self.storage_health.report(self.id, &format!("damage/{store}"), finding, lifetime);
+        let _ = self.storage_health.inbox.try_send(Message::Publish);
     }
 
     /// Reports that a store's backup or archive has writes which the store lacks.
@@ -89,6 +90,7 @@ impl Host {
         let finding = reports::diverged_backup(store);
         tracing::warn!("{}", finding.message);
         self.storage_health.report(self.id, &format!("backup/{store}"), finding, RETENTION);
+        let _ = self.storage_health.inbox.try_send(Message::Publish);
     }
 
     /// The report of a node that is down does not expire, because it explains why.

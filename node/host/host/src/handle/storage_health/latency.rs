@@ -63,6 +63,10 @@ impl Latency {
         }
     }
 
+    pub fn is_healthy(&self) -> bool {
+        self.healthy_for >= RECOVERY && self.probation_left.is_none()
+    }
+
     /// The rest of the probation of a node that has returned.
     pub fn probation(&self) -> Option<Duration> {
         let left = self.probation_left.filter(|_| !self.is_isolated)?;

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use rand::seq::IteratorRandom;
 use rung_control_plane::queries::storage::{FORMAT, needs_node};
 use rung_proto::{Code, Failure, NodeId, encoding};
-use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult};
+use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult, Timer};
 use rung_transport::Lane;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -37,7 +37,7 @@ pub(super) fn spec(host: &Arc<Host>) -> Result<ChildSpec, Failure> {
     let runtime = RUNTIME.as_ref().map_err(failed)?.handle().clone();
     let (inbox, host) = (host.storage_health.inbox.clone(), Arc::clone(host));
     let create = move |cx: &Context<Message>| {
-        cx.every(SAMPLE, || Message::Sample);
+        cx.notify(Message::Sample);
         let mut history = History::load(&host.wal);
         history.runs.begin(rand::random());
         Monitor {
@@ -49,6 +49,9 @@ pub(super) fn spec(host: &Arc<Host>) -> Result<ChildSpec, Failure> {
             is_comparing: false,
             calls: BTreeSet::new(),
             latency: Latency::default(),
+            timer: cx.timer(|| Message::Sample),
+            skips_samples: false,
+            syncs_at_heartbeat: 0,
             samples: 0,
             syncs: (0, 0),
             reverted_at: None,
@@ -61,6 +64,8 @@ pub(super) fn spec(host: &Arc<Host>) -> Result<ChildSpec, Failure> {
 
 pub(super) enum Message {
     Sample,
+    /// A fault was reported. If the inbox is full, the next sample publishes it.
+    Publish,
     /// A heartbeat is on the disk, unless that is full.
     Synced(Option<Runs>),
     /// A peer's heartbeat. The reply is the stamp that this node remembers of it.
@@ -84,6 +89,10 @@ struct Monitor {
     /// The peers with a heartbeat in flight.
     calls: BTreeSet<NodeId>,
     latency: Latency,
+    timer: Timer,
+    /// Whether the timer is set to the next heartbeat.
+    skips_samples: bool,
+    syncs_at_heartbeat: u64,
     samples: u64,
     /// The log's count of syncs, and their total in microseconds.
     syncs: (u64, u64),
@@ -99,8 +108,10 @@ impl Actor for Monitor {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         match message {
             Message::Sample => self.sample(cx),
+            Message::Publish => self.host.publish_storage_faults(),
             Message::Synced(runs) => {
                 self.is_syncing = false;
+                self.skip_idle_samples();
                 self.durable = runs.or(self.durable.take()).or(Some(Runs::default()));
                 let members = self.host.membership.view();
                 let peers = members.active().map(|it| it.node).filter(|it| *it != self.host.id);
@@ -124,6 +135,7 @@ impl Actor for Monitor {
             Message::Notice(notice, reply) => {
                 if let Some(response) = self.receive(notice) {
                     reply.send(response.into());
+                    self.host.publish_storage_faults();
                 }
             }
             Message::Compared(peers) => {
@@ -144,7 +156,12 @@ impl Monitor {
         let stats = host.wal.stats().syncs;
         let (count, micros) = std::mem::replace(&mut self.syncs, (stats.count(), stats.sum_micros));
         let mean = (self.syncs.1 - micros).checked_div(self.syncs.0 - count);
-        self.latency.sample(mean.map(Duration::from_micros), self.is_syncing);
+        let elapsed =
+            if std::mem::take(&mut self.skips_samples) { SAMPLES_PER_HEARTBEAT } else { 1 };
+        for _ in 0..elapsed {
+            self.latency.sample(mean.map(Duration::from_micros), self.is_syncing);
+        }
+        self.timer.set_at(rung_sched::tick_after(SAMPLE));
         if let Some(left) = self.latency.probation() {
             let (host, kind) = (&self.host, rung_control_plane::queries::storage::PROBATION);
             host.storage_health.report(
@@ -155,7 +172,7 @@ impl Monitor {
             );
         }
         self.apply_isolation();
-        self.samples += 1;
+        self.samples += elapsed;
         if state.format >= FORMAT && state.nodes.len() > 1 {
             self.history.peers.retain(|peer, _| !state.removed.contains_key(peer));
             if self.samples.is_multiple_of(SAMPLES_PER_HEARTBEAT) || self.durable.is_none() {
@@ -170,7 +187,7 @@ impl Monitor {
         }
         self.report_reversions();
         host.publish_storage_faults();
-        if self.samples % SAMPLES_PER_SCAN == 1
+        if (self.samples == 1 || self.samples.is_multiple_of(SAMPLES_PER_SCAN))
             && self.scan.as_ref().is_none_or(JoinHandle::is_finished)
         {
             self.scan = Some(tokio::task::spawn_blocking(move || {
@@ -178,6 +195,20 @@ impl Monitor {
                     host.storage_health.report(host.id, DIVERGED, finding, ONGOING);
                 }
             }));
+        }
+    }
+
+    /// Only a heartbeat can begin a stall, so an idle, healthy disk needs no sample before the next.
+    fn skip_idle_samples(&mut self) {
+        let syncs = self.host.wal.stats().syncs.count();
+        let is_idle = std::mem::replace(&mut self.syncs_at_heartbeat, syncs) + 1 == syncs;
+        self.skips_samples = is_idle
+            && self.samples.is_multiple_of(SAMPLES_PER_HEARTBEAT)
+            && self.latency.is_healthy()
+            && self.host.storage_health.faults().is_empty();
+        if self.skips_samples {
+            let skipped = SAMPLE * (SAMPLES_PER_HEARTBEAT as u32 - 1);
+            self.timer.set_at(rung_sched::tick_within(SAMPLE) + skipped);
         }
     }
 
