@@ -17,9 +17,6 @@ use crate::respond::{self, Asker, Transport};
 use crate::server::Shared;
 use crate::snapshot::Snapshot;
 
-/// How long a thread waits before it looks whether it shall stop; stopping also
-/// wakes it.
-const LOOK: Duration = Duration::from_secs(1);
 /// After so many errors in a row a thread gives up its socket.
 const MOST_ERRORS: u32 = 100;
 
@@ -38,7 +35,6 @@ pub(crate) fn open(address: SocketAddr, receive_buffer: usize) -> io::Result<Udp
         socket.set_recv_buffer_size(receive_buffer)?;
     }
     socket.set_send_buffer_size(receive_buffer)?;
-    socket.set_read_timeout(Some(LOOK))?;
     socket.bind(&address.into())?;
     Ok(socket.into())
 }

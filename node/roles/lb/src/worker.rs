@@ -133,6 +133,7 @@ pub(crate) async fn run(
     }
     let mut is_paused = worker.shared.config.starts_paused;
     let mut upkeep = std::pin::pin!(rung_sched::tick(UPKEEP));
+    let mut needs_upkeep = false;
     loop {
         tokio::select! {
             command = commands.recv() => match command {
@@ -158,13 +159,17 @@ pub(crate) async fn run(
                 // Whoever has just had a turn is asked last.
                 listeners[at..].rotate_left(1);
                 take(&worker, accepted, tls).await;
+                needs_upkeep = true;
             }
-            () = &mut upkeep => {
+            () = &mut upkeep, if needs_upkeep => {
                 upkeep.set(rung_sched::tick(UPKEEP));
+                // Each client connection and each request holds the worker.
+                needs_upkeep = Arc::strong_count(&worker) > 1;
                 hand_over_log(&worker);
                 let now = Instant::now();
                 for instance in worker.shared.instances() {
                     instance.prune_idle(worker.index, |idle| !Connection::is_over(idle, now));
+                    needs_upkeep |= instance.idle_count() > 0;
                 }
             }
         }

@@ -256,9 +256,15 @@ impl Manager {
 }
 
 async fn watch_free_space(storage: Storage) {
+    let mut activity = storage.activity.subscribe();
     loop {
-        if !storage.replicas.borrow().is_empty() {
-            storage.keep_room().await;
+        let has_replicas = !storage.replicas.borrow().is_empty();
+        if !(has_replicas && storage.keep_room().await) {
+            // Replicated stores need the measurement only to trim their logs, which writes extend.
+            tokio::select! {
+                _ = activity.changed() => {}
+                () = rung_sched::tick(RESYNC_INTERVAL) => continue,
+            }
         }
         rung_sched::tick(INTERVAL).await;
     }

@@ -23,7 +23,8 @@ const CRITICAL_DISK_BYTES: u64 = 3 * ROOM;
 
 impl Storage {
     /// Measures the free disk space, and saves some if it is low.
-    pub(crate) async fn keep_room(&self) {
+    /// Returns whether a change of the free space matters even without writes.
+    pub(crate) async fn keep_room(&self) -> bool {
         let storage = self.clone();
         // The panic hook has logged any panic.
         let left = tokio::task::spawn_blocking(move || storage.keep_room_for(None)).await;
@@ -34,7 +35,10 @@ impl Storage {
                 // A busy group must not delay the next measurement.
                 let _ = timeout(INTERVAL, trim).await;
             }
+            return true;
         }
+        let groups = Vec::from_iter(self.replicas.borrow().keys().copied());
+        groups.into_iter().any(|group| is_only(&self.host.consensus, group))
     }
 
     /// `new` is a replica that is not registered yet. Returns the free disk space.
