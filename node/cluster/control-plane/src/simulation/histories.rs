@@ -71,7 +71,7 @@ impl History {
         self.world.check_locality();
     }
 
-    pub fn note(&mut self, event: impl std::fmt::Display) {
+    fn note(&mut self, event: impl std::fmt::Display) {
         self.log.push(format!("{:>6} s  {event}", self.world.now / 1000));
     }
 

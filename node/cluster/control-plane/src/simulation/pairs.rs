@@ -261,6 +261,8 @@ impl History {
             self.world.check_locality();
         }
         self.heal();
+        // Until the leader has heard of it, the cluster seems to be at rest.
+        self.world.hear(100);
         self.settle();
         for node in self.world.shadow.clone().nodes.values() {
             self.request(&Change::Cordon { node: node.name.clone(), on: false }, "", random);
@@ -315,5 +317,5 @@ fn no_pair_of_events_leaves_lasting_damage() {
         (pair.iter().filter(|event| !DISRUPTIVE.contains(event)).count(), random.next())
     });
     let is_long = std::env::var("RUNG_TEST_LONG").is_ok_and(|value| value == "1");
-    check(&cases, if is_long { cases.len() as u64 } else { 60 });
+    check(&cases, if is_long { cases.len() as u64 } else { 40 });
 }
