@@ -297,6 +297,7 @@ def find_jobs(artifacts: Path, environment: dict[str, str]) -> list[Job]:
         Job("cluster backlog sources", [python, "tests/backlogs/main.py", "Sources"], ROOT, with_binaries),
         Job("cluster isolation", isolation, ROOT, with_binaries),
         Job("cluster engine move", [*move, "cancel", "kill-pause"], ROOT, with_harness),
+        Job("cluster engine move faults in the pause", [python, "tests/engine_move_rollback.py"], ROOT, with_harness),
         Job("cluster engine move faults", [*move, "--mib", "64", *MOVE_FAULTS], ROOT, with_harness),
         Job("notes-python", [python, "-m", "unittest"], ROOT / "examples/notes-python"),
         *differential_jobs(python, with_binaries),
