@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::node::Node;
 use crate::node::kept_logs::{keepers, size};
@@ -305,7 +305,7 @@ async fn all_lines(node: &Node, out: &mpsc::Sender<Piece>) {
             followed.spawn(async move { app_lines(&node, &app, &request, &out).await });
         }
         tokio::select! {
-            () = sleep(LOOK) => {}
+            () = rung_sched::tick(LOOK) => {}
             () = out.closed() => return,
         }
     }

@@ -36,7 +36,7 @@ pub async fn run(node: Arc<Host>) -> TaskResult {
 /// that was removed while it was down is told nothing else: no peer speaks to it.
 async fn notice_removal(node: &Arc<Host>) {
     loop {
-        sleep(ALONE).await;
+        rung_sched::tick(ALONE).await;
         let view = node.membership.view();
         if view.active().any(|member| member.node != node.id) {
             continue;
@@ -62,7 +62,10 @@ async fn keep_valid(node: &Arc<Host>) -> TaskResult {
             if now >= due || now < identity.not_before_ms() {
                 break;
             }
-            sleep(Duration::from_millis(due - now).min(LONGEST_SLEEP)).await;
+            match Duration::from_millis(due - now) {
+                left if left < LONGEST_SLEEP => sleep(left).await,
+                _ => rung_sched::tick(LONGEST_SLEEP).await,
+            }
         }
         match renew(node).await {
             Ok(()) => {
