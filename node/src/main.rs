@@ -21,7 +21,7 @@ use clap::Parser;
 use rung_admin::{AdminConfig, AdminServer, StartError};
 use rung_assembly::node::role_log::{self, RoleLog};
 use rung_assembly::node::traces;
-use rung_assembly::{Node, NodeBackend, RoleActors};
+use rung_assembly::{Node, NodeBackend, RoleActors, Start};
 use rung_backup::{Backups, Recovery};
 use rung_cdn_role::files::Files;
 use rung_host::handle::host::start_failure;
@@ -255,8 +255,16 @@ async fn start(
     role_log: Arc<RoleLog>,
     recovery: Option<Recovery>,
 ) -> Result<(Node, Storage, Arc<Upgrades>, Vec<ChildSpec>), Failure> {
-    let mut start = options.start(&data)?;
-    let previous = data.node_file()?.filter(|known| known.joined).map(|known| known.settings);
+    let known = data.node_file()?;
+    let mut start = Start {
+        settings: options.settings(known.as_ref().map(|file| (&file.settings, file.joined)))?,
+        join: options.join.clone(),
+        token_file: options.token_file.clone(),
+        certificate_lifetime: Duration::from_secs(options.certificate_lifetime),
+        scale_down_after: Duration::from_secs(options.scale_down_after),
+        simulate_links: options.simulate_links,
+    };
+    let previous = known.filter(|known| known.joined).map(|known| known.settings);
     if let Some(recovery) = &recovery {
         recovery.begin(&data)?;
         if start.settings.cluster == options::DEFAULT_CLUSTER

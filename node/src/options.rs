@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use clap::Parser;
 use rung_admin::MetricsPort;
-use rung_assembly::Start;
-use rung_host::machine::data_dir::DataDir;
 use rung_host::machine::settings::{self, Ports, Settings, check_name, parse_pins};
 use rung_host::machine::timing;
 use rung_proto::{Code, Failure};
@@ -241,23 +239,6 @@ fn parse_point(text: &str) -> Result<Point, &'static str> {
 }
 
 impl Options {
-    /// How to start a node on its data directory.
-    ///
-    /// # Errors
-    /// See [`Options::settings`].
-    pub fn start(&self, data: &DataDir) -> Result<Start, Failure> {
-        let known = data.node_file()?;
-        let known = known.as_ref().map(|file| (&file.settings, file.joined));
-        Ok(Start {
-            settings: self.settings(known)?,
-            join: self.join.clone(),
-            token_file: self.token_file.clone(),
-            certificate_lifetime: Duration::from_secs(self.certificate_lifetime),
-            scale_down_after: Duration::from_secs(self.scale_down_after),
-            simulate_links: self.simulate_links,
-        })
-    }
-
     /// The settings for this start: the command line, then the settings file,
     /// then what the node remembers, then defaults. Name and data center are
     /// fixed once the node has joined.
