@@ -99,7 +99,9 @@ impl<'m, 'a> Mover<'m, 'a> {
                 record.returned_ms = Some(now_ms);
                 MovePhase::Copying
             }
-            _ if !self.can_lead(dc) || self.is_locked() => MovePhase::Copying,
+            _ if self.is_locked() => MovePhase::Copying,
+            // A replica that lags for a moment must not stop the instances that are starting.
+            _ if !self.can_lead(dc) => phase,
             _ if self.lacks_instances(dc) => MovePhase::Starting,
             _ => return None,
         })
