@@ -63,7 +63,9 @@ fn changes(listing: &str, is_needed: bool) -> Vec<String> {
         }
     }
     let mut wanted = BTreeSet::new();
-    if is_needed && listing.lines().any(|it| denies(it) || it.ends_with(" DROP")) {
+    let has_denials = listing.lines().any(|it| denies(it) || it.ends_with(" DROP"));
+    // Existing exceptions stay, because a firewall has no denials while it reloads.
+    if is_needed && (has_denials || !found.is_empty()) {
         wanted.extend(LEADING.map(|(chain, rule)| (chain, 0, rule)));
         for (chain, rule) in TRAILING {
             let end = (chain, chains.get(chain).map_or(0, Vec::len));
@@ -127,4 +129,6 @@ fn the_exception_follows_specific_denials_and_precedes_a_catch_all() {
         assert!(commands.contains(&format!("-I {expected} -i vrung+{ACCEPT}")), "{commands:?}");
     }
     assert!(changes("-P FORWARD ACCEPT", true).is_empty());
+    let reloading = changes(&format!("-A FORWARD -i vrung+{ACCEPT}"), true);
+    assert!(reloading.contains(&format!("-I FORWARD 1 -i vrung+{ACCEPT}")));
 }
