@@ -168,11 +168,13 @@ impl LeaderRequests {
         let Some(group) = self.control.group() else {
             return Err(ProposeFailure::NotLeader(None));
         };
-        group.read_barrier(BARRIER).await.map_err(|error| {
-            ProposeFailure::Refused(
+        group.read_barrier(BARRIER).await.map_err(|error| match error {
+            // Leadership is moving, so the caller retries at the next leader.
+            rung_consensus::ReadError::NotLeader { .. } => ProposeFailure::NotLeader(None),
+            error => ProposeFailure::Refused(
                 Failure::new(Code::NoQuorum, "no quorum has confirmed the control state")
                     .because(error),
-            )
+            ),
         })?;
         Ok(group)
     }
