@@ -17,9 +17,8 @@ use IO::Socket::INET;
 my $server = IO::Socket::INET->new(LocalAddr => "$ENV{HOST}:$ENV{PORT}", Listen => 16) or die $!;
 $SIG{PIPE} = 'IGNORE';
 while (my $client = $server->accept) {
-    my ($path) = <$client> =~ m{^GET /(\w*)} or next;
+    my ($path) = <$client> =~ m{^GET /(\w+)} or next;
     while (<$client>) { last if /^\r?$/ }
-    if (!$path) { print $client "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"; next }
     open my $psql, '-|', 'psql', $ENV{DATABASE_URL}, '-qAt',
         '-c', "INSERT INTO visits VALUES ('$path')", '-c', 'SELECT count(*) FROM visits';
     my $body = "$ARGV[0] $ENV{GREETING} " . <$psql>;

@@ -113,7 +113,8 @@ impl HealthCheck {
         let since = self.silent_since.unwrap_or(now);
         let start_timeout = manifest.web.start_timeout();
         let last_chance = self.launched + start_timeout.saturating_sub(TIMEOUT);
-        let waived_at = (self.rules != Rules::Strict).then(|| last_chance.min(since + MAX_SILENCE));
+        let deadline = last_chance.min(since + MAX_SILENCE);
+        let waived_at = (self.rules != Rules::Strict).then_some(deadline);
         // Each attempt waits longer, so that a slow page passes too.
         let timeout = client.timeout.max((now - since) * 3);
         let timeout = waived_at.map_or(timeout, |at| timeout.min(at - now).max(BODY_TIMEOUT));
@@ -125,6 +126,10 @@ impl HealthCheck {
             Err(Unhealthy::NotHttp(..)) if waived_at.is_some() => {}
             Err(error @ Unhealthy::Connect(..)) => return Err(error.into()),
             Err(_) if waived_at.is_some_and(|at| at <= Instant::now()) => self.is_mute = true,
+            // Some servers drop unwanted requests on purpose, as nginx does with `return 444`.
+            Err(Unhealthy::Closed(_)) if deadline <= now && now.elapsed() < TIMEOUT => {
+                self.is_mute = true;
+            }
             Err(error) => {
                 self.silent_since = Some(since);
                 return Err(HealthError::Silent(error));

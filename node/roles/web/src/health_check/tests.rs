@@ -70,11 +70,19 @@ async fn old_releases_and_compose_services_need_not_speak_http() {
     for rules in [Rules::Strict, Rules::MayBeSilent, Rules::Legacy] {
         let (mut check, is_waived) = (HealthCheck::new(rules), rules != Rules::Strict);
         assert_eq!(passes(&mut check, "", ["SSH-2.0"; 2]).await, is_waived);
-        check.reset();
+        check.silent_since = Instant::now().checked_sub(MAX_SILENCE);
+        assert_eq!(passes(&mut check, "", ["SSH-2.0"; 2]).await, is_waived);
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_keeps_dropping_the_request_passes() {
+    for rules in [Rules::Strict, Rules::MayBeSilent, Rules::Legacy] {
+        let mut check = HealthCheck::new(rules);
         assert!(!passes(&mut check, "", [""; 2]).await);
         check.silent_since = Instant::now().checked_sub(MAX_SILENCE);
-        assert_eq!(passes(&mut check, "", [""; 2]).await, is_waived);
+        assert!(passes(&mut check, "", [""; 2]).await);
         check.reset();
-        assert_eq!(passes(&mut check, "", [""; 2]).await, is_waived, "a restart does not wait");
+        assert!(passes(&mut check, "", [""; 2]).await, "a restart does not wait");
     }
 }

@@ -14,7 +14,7 @@ use super::resources::LimitEvents;
 use super::{InstanceSpec, off_thread};
 use crate::family::Family;
 use crate::gate::Gate;
-use crate::health::Unhealthy;
+use crate::health::{TIMEOUT, Unhealthy};
 use crate::health_check::{HealthCheck, HealthError};
 use crate::home_page::{HomePageError, Visitor};
 use crate::lifecycle::Event;
@@ -188,11 +188,12 @@ async fn compare(
 ) -> Result<(), CheckError> {
     let visitor = Visitor { address, manifest, layers: &[] };
     // A page that hangs must not use up the time for the start.
-    let limit = manifest.web.start_timeout() / 8;
+    let (limit, started) = (manifest.web.start_timeout() / 8, Instant::now());
     let Ok(Err(error)) = tokio::time::timeout(limit, Box::pin(visitor.check_status())).await else {
         return Ok(());
     };
-    let is_new = !matches!(error, HomePageError::NoResponse(_)) && predecessors.await;
+    let is_slow = matches!(error, HomePageError::NoResponse(_)) && started.elapsed() >= TIMEOUT;
+    let is_new = !is_slow && predecessors.await;
     if is_new { Err(CheckError::Variables(error)) } else { Ok(()) }
 }
 
