@@ -18,10 +18,9 @@ use tracker::{KeyValue, Keys, Table};
 use crate::executor::write_copy_text;
 use crate::schema::names::quote;
 use crate::script::{HEAD, ScriptError};
-use crate::system::{name_shown, type_text};
+use crate::system::{encode_with_names, type_text};
 use crate::{
     Catalog, Column, Context, Executor, PgType, Relation, RelationKind, SqlError, TypeUse,
-    encode_text,
 };
 
 /// Until the last script, this column holds the rowid of a table without a primary key.
@@ -206,13 +205,7 @@ impl<'a> Transfer<'a> {
 
     /// Types such as `regclass` are sent by name, because PostgreSQL assigns other OIDs.
     fn encode(&self, out: &mut Vec<u8>, value: ValueRef<'_>, of: &TypeUse) -> Result<(), SqlError> {
-        if let ValueRef::Integer(oid) = value
-            && let Some(name) = name_shown(self.catalog, &of.base, oid)
-        {
-            out.extend_from_slice(name.as_bytes());
-            return Ok(());
-        }
-        encode_text(out, value, of, &self.context)
+        encode_with_names(out, value, of, self.catalog, &self.context)
     }
 
     fn copy(&self) -> String {

@@ -7,6 +7,7 @@ mod dependencies;
 mod functions;
 mod information_schema;
 mod objects;
+mod oid_names;
 mod privileges;
 mod qualified;
 mod relations;
@@ -26,7 +27,8 @@ use rusqlite::Connection;
 use rusqlite::types::Value;
 
 pub(crate) use definitions::{constraint_text, index_texts};
-pub(crate) use functions::{FUNCTIONS, TABLE_FUNCTIONS, name_shown, relation_oid, type_text};
+pub(crate) use functions::{FUNCTIONS, TABLE_FUNCTIONS, relation_oid, type_text};
+pub(crate) use oid_names::encode_with_names;
 pub(crate) use relations::find;
 pub use sequence_values::SequenceValues;
 

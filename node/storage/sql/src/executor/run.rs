@@ -11,7 +11,7 @@ use super::like_ranges::with_ranges;
 use super::{Executor, errors, explain_column};
 use crate::analyze::{Plan, Tag};
 use crate::result::{Complete, Formats, Parameters, ResultColumn, RowSink};
-use crate::values::{decode_binary, decode_text, encode_binary, encode_text};
+use crate::values::{decode_binary, decode_text, encode_binary};
 use crate::{Catalog, Context, SqlError, SqlState, TypeUse, system};
 
 /// The buffer for a row is kept from one statement to the next up to this size.
@@ -261,17 +261,8 @@ fn write_row(
             buffer.extend_from_slice(&(-1i32).to_be_bytes());
             continue;
         }
-        if let (0, ValueRef::Integer(oid)) = (column.format, value)
-            && let Some(name) = system::name_shown(catalog, &column.data_type.base, oid)
-        {
-            write_field(buffer, |buffer| {
-                buffer.extend_from_slice(name.as_bytes());
-                Ok(())
-            })?;
-            continue;
-        }
         write_field(buffer, |buffer| match column.format {
-            0 => encode_text(buffer, value, &column.data_type, context),
+            0 => system::encode_with_names(buffer, value, &column.data_type, catalog, context),
             _ => encode_binary(buffer, value, &column.data_type),
         })?;
     }

@@ -110,3 +110,18 @@ fn only_statements_that_may_invalidate_keys_interrupt_the_tracker() {
     let tracker = source().track_changes().unwrap();
     assert_eq!(tracker.interruption(), Some(Interruption::Primary));
 }
+
+#[test]
+fn both_kinds_of_move_send_oid_aliases_by_name() {
+    let mut source = source();
+    let statements = "CREATE TABLE links (k int PRIMARY KEY, one regclass, many regclass[]);
+        INSERT INTO links VALUES (1, 'keyed'::regclass, ARRAY['keyed'::regclass, NULL])";
+    execute(&mut source, statements).unwrap();
+    let (mut blocking, mut live) = (Vec::new(), Vec::new());
+    source.write_script(&mut blocking).unwrap();
+    let tracker = source.track_changes().unwrap();
+    Mirror { executor: source, tracker }.write_all(&mut live).unwrap();
+    for script in [blocking, live].map(|it| String::from_utf8(it).unwrap()) {
+        assert!(script.contains("1\tkeyed\t{keyed,NULL}\n"), "{script}");
+    }
+}
