@@ -19,7 +19,7 @@ use rung_api::{DatabaseShard, Shards};
 
 use crate::workload::{self, Doors, Mix, Workload, make_tables, read_rows};
 
-const DATABASE: &str = "attacked";
+pub const DATABASE: &str = "attacked";
 /// Faults of one kind that are printed.
 const SHOWN: usize = 5;
 /// The processes of a server have noticed by then that it was killed.
@@ -105,6 +105,10 @@ impl Attack {
             outages: Vec::new(),
             promotions: Vec::new(),
         }
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
     }
 
     pub fn primary(&self) -> String {

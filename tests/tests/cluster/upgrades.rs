@@ -12,6 +12,7 @@ use rung_proto::Role;
 use rung_test_support::{skip, skip_missing_release};
 use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
+use rung_tests::attack::{self, Attack};
 use rung_tests::check::{registers, rows};
 use rung_tests::cluster::{SOON, binaries};
 use rung_tests::jobs::JobLoad;
@@ -275,6 +276,39 @@ fn a_held_upgrade_is_undone_and_repeated_with_every_store_in_use() {
     upgrade_with_every_store(FIFTH, 3);
 }
 
+/// The clients and checkers of `db-attack` and `queue-attack`. Each killed node returns upgraded.
+#[test]
+#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
+fn histories_and_jobs_survive_failovers_between_versions() {
+    let Some(released) = released(LATEST) else { return };
+    let (mut cluster, _) = start_released(&released);
+    cluster.deploy_hello(&Hello { web: "\n[queue]", ..Hello::default() });
+    let nodes = ["n3", "n2", "n1"];
+    let jobs = JobLoad::start(&nodes.map(|node| cluster.queue_url(node, "hello")));
+    let mut attack = Attack::begin(cluster, Mix { writers: 3, ..Mix::HISTORIES });
+    attack.cluster().install(&binaries());
+    for node in nodes {
+        let promote = ["promote", node, "--database", attack::DATABASE];
+        eventually("it is the primary", SOON, || attack.cluster().ctl(&promote).code == 0);
+        attack.go_on_for(50);
+        attack.kill_primary();
+        attack.pause_primary(Duration::from_secs(2));
+        jobs.go_on_for(50);
+    }
+    wait_for_new_format(attack.cluster());
+    attack.kill_everybody();
+    jobs.go_on_for(50);
+    jobs.end().expect_sound();
+    attack.end().expect_sound();
+}
+
+fn wait_for_new_format(cluster: &Cluster) {
+    eventually("the format is raised", SOON, || {
+        fs::read_to_string(cluster.data("n1").join("format")).unwrap().trim()
+            == rung_proto::format::FORMAT.to_string()
+    });
+}
+
 /// The rounds alternate between the new and the released programs.
 fn upgrade_with_every_store(commit: &str, rounds: usize) {
     let Some(released) = released(commit) else { return };
@@ -327,10 +361,7 @@ fn upgrade_with_every_store(commit: &str, rounds: usize) {
     }
     cluster.ctl(&["status"]).saying("n2 holds the format");
     fs::remove_file(hold).unwrap();
-    eventually("the format is raised", SOON, || {
-        fs::read_to_string(cluster.data("n1").join("format")).unwrap().trim()
-            == rung_proto::format::FORMAT.to_string()
-    });
+    wait_for_new_format(&cluster);
     cluster.ctl(&["op", "show", &deploy]).saying("running");
     drop(barrier);
     cluster.ctl(&["op", "watch", &deploy]).expect(0);
