@@ -8,7 +8,9 @@
 #
 # Needs dnsperf; Knot and NSD where they are installed (on Debian: apt-get
 # install dnsperf knot nsd). Of several rounds the best one counts.
+# RUNG_DNS selects a prebuilt `standalone` example of rung-dns.
 set -euo pipefail
+[ -z "${RUNG_DNS:-}" ] || RUNG_DNS=$(realpath "$RUNG_DNS")
 
 cd "$(dirname "$0")/../.."
 seconds=${1:-5}
@@ -29,8 +31,8 @@ for tool in dnsperf knotd nsd; do
 done
 command -v dnsperf >/dev/null || { echo "dnsperf is missing: apt-get install dnsperf" >&2; exit 2; }
 
-cargo build --quiet --profile dist -p rung-dns --example standalone
-target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
+[ -n "${RUNG_DNS:-}" ] || cargo build --quiet --profile dist -p rung-dns --example standalone
+server=${RUNG_DNS:-${CARGO_TARGET_DIR:-target}/dist/examples/standalone}
 
 cat > "$work/bench.test.zone" <<'ZONE'
 $ORIGIN bench.test.
@@ -146,7 +148,7 @@ launch() {
     return 1
 }
 
-launch Rung 5391 "$target/dist/examples/standalone" 127.0.0.1:5391 1
+launch Rung 5391 "$server" 127.0.0.1:5391 1
 mkdir -p "$work/knot-db"
 if command -v knotd >/dev/null; then launch Knot 5392 knotd -c "$work/knot.conf" || true; fi
 if command -v nsd >/dev/null; then launch NSD 5393 nsd -d -c "$work/nsd.conf" || true; fi

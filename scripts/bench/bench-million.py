@@ -25,8 +25,11 @@ from functools import partial
 import psycopg
 from harness import BIN, ROOT, Cluster, cluster, record, wait_for
 from one_site import Load, balancers
+from switches import cpu_ms, servers
 
 PHOTOS_PER_USER, BATCH, UPLOAD_EVERY = 5, 10_000, 5
+ENGINES = ("Embedded engine", "PostgreSQL engine")
+OPERATIONS = ("Migration", "Backup", "Restore", "Move to PostgreSQL")
 PIXEL = base64.b64decode("R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7")
 FORM = (
     b'--x\r\nContent-Disposition: form-data; name="caption"\r\n\r\nupload %d\r\n'
@@ -96,23 +99,38 @@ def long_ctl(rung: Cluster, *arguments: str) -> None:
 
 
 def measure(rung: Cluster, load: Visitors, seconds: int) -> dict[str, float]:
-    """Prints a line for each phase, and returns the latencies."""
+    """Prints a line for each phase, and returns the figures to publish."""
     figures: dict[str, float] = {}
+    memory: list[float] = []
 
     @contextlib.contextmanager
     def phase(name: str) -> Iterator[None]:
         load.times = {kind: [] for kind in load.times}
         began, failures = time.monotonic(), len(load.failures)
         yield
-        line = f"  {name:20}{time.monotonic() - began:6.1f} s"
+        duration = time.monotonic() - began
+        line = f"  {name:20}{duration:6.1f} s"
         # Includes the requests that the end of the phase has delayed.
         time.sleep(3)
         for kind, values in load.times.items():
             p50, p99, longest = (sorted(values)[(len(values) - 1) * it // 100] for it in (50, 99, 100))
-            figures.update({f"{name}, median {kind}": p50, f"{name}, p99 {kind}": p99})
             line += f"; {kind} p50 {p50:.1f}, p99 {p99:.0f}, max {longest:.0f} ms"
-        memory = max(node.memory_mib("RssAnon") for node in rung.nodes if node.process.poll() is None)
-        print(f"{line}; {len(load.failures) - failures} failed; rungd {memory:.0f} MiB", flush=True)
+            if name in ENGINES:
+                figures.update({f"{name}, {kind}: median ms": p50, f"{name}, {kind}: p99 ms": p99})
+        if name in OPERATIONS:
+            figures[f"{name}: s"] = duration
+        if name in (*OPERATIONS, "Failover"):
+            figures[f"{name}: slowest request, ms"] = max(map(max, load.times.values()))
+        memory.append(max(node.memory_mib("RssAnon") for node in rung.nodes if node.process.poll() is None))
+        print(f"{line}; {len(load.failures) - failures} failed; rungd {memory[-1]:.0f} MiB", flush=True)
+
+    def steady_phase(name: str) -> None:
+        with phase(name):
+            before = cpu_ms(servers([node.process.pid for node in rung.nodes]))
+            time.sleep(seconds)
+            after = cpu_ms(servers([node.process.pid for node in rung.nodes]))
+        used = sum(ms - before.get(pid, 0) for pid, ms in after.items())
+        figures[f"{name}: CPU ms per request"] = used / seconds / load.rate
 
     site, backup = rung.folder / "photos", str(rung.folder / "backup.db")
     site.mkdir()
@@ -128,38 +146,37 @@ def measure(rung: Cluster, load: Visitors, seconds: int) -> dict[str, float]:
     wait_for("the promotion", partial(rung.ctl, "promote", victim.name, "--database", "photos"))
     load.balancers = [it for it in balancers(rung) if it != victim.address]
     with load.running():
-        for name in "warm-up", "embedded":
-            with phase(name):
-                time.sleep(seconds)
-        with phase("migration"), psycopg.connect(url) as db:
+        with phase("Warm-up"):
+            time.sleep(seconds)
+        steady_phase("Embedded engine")
+        with phase("Migration"), psycopg.connect(url) as db:
             db.execute(MIGRATION)
         before = len(load.failures)
-        with phase("failover"):
+        with phase("Failover"):
             victim.kill()
             time.sleep(5)
         # Uploads that the killed node was serving are not repeated.
         excused = len(load.failures) - before
-        with phase("return of the node"):
+        with phase("Return of the node"):
             victim.start()
             wait_for("the replicas", partial(rung.ctl, "can-lose", "1"), 1800)
-        with phase("backup"):
+        with phase("Backup"):
             long_ctl(rung, "db", "backup", "photos", "--to", backup)
-        with phase("restore"):
+        with phase("Restore"):
             long_ctl(rung, "db", "restore", "restored", backup, "--replace")
         with psycopg.connect(rung.ctl("db", "url", "restored").strip()) as db:
             [(restored,)] = db.execute("SELECT count(*) FROM accounts")
         rung.ctl("db", "rm", "restored", "--without-backup")
-        with phase("move"):
+        with phase("Move to PostgreSQL"):
             long_ctl(rung, "db", "move-engine", "photos", "--to", "postgres")
-        with phase("PostgreSQL"):
-            time.sleep(seconds)
+        steady_phase("PostgreSQL engine")
     with psycopg.connect(url) as db:
         stored = {it for (it,) in db.execute("SELECT caption FROM photos WHERE caption LIKE 'upload %'")}
         [(old,)] = db.execute("SELECT count(*) FROM photos WHERE caption LIKE 'A photo %'")
     if load.uploaded - stored or (restored, old) != (load.users, load.users * PHOTOS_PER_USER):
         sys.exit(f"{len(load.uploaded - stored)} uploads are lost; {restored} users and {old} photos remain")
     del load.failures[before : before + excused]
-    return figures
+    return {"Database: MiB": size, **figures, "Largest `rungd` after any phase: anonymous MiB": max(memory)}
 
 
 def main() -> None:
@@ -172,11 +189,10 @@ def main() -> None:
     for load in loads:
         with cluster(BIN, nodes=3) as rung:
             results.append(measure(rung, load, options.seconds))
-    for name, large in results[-1].items():
-        if name.startswith(("embedded", "PostgreSQL")):
-            ratio = large / results[0][name]
-            print(f"{name}: {large:.1f} ms, {ratio:.2f} times that with {options.users[0]:,} users")
-            record(f"{name}: time against the small site", {"Rung": ratio}, is_cost=True)
+    for name in results[0]:
+        values = {f"Rung, {load.users:,} users": figures[name] for load, figures in zip(loads, results)}
+        print(f"{name:50}", *(f"{it:10.1f}" for it in values.values()))
+        record(name, values, is_cost=True)
     if failures := sum(len(load.failures) for load in loads):
         sys.exit(f"{failures} requests failed outside the failover")
 

@@ -9,7 +9,6 @@ Needs root, linux-perf, postgresql, python3-psycopg and python3-pika, and TMPDIR
 """
 
 import argparse
-import contextlib
 import re
 import socket
 import time
@@ -23,7 +22,7 @@ import pika  # type: ignore[import-untyped]
 import psycopg
 from harness import BIN, Cluster, Node, cluster, require
 from one_site import SETTLE_SECONDS, pin_primaries
-from switches import count_switches, servers
+from switches import count_switches, cpu_ms, servers
 
 ENGINES = ["embedded", "postgres"]
 WARMUP_OPERATIONS = 20
@@ -47,14 +46,6 @@ class Cost:
     @property
     def total(self) -> float:
         return sum(self.wakeups.values())
-
-
-def cpu_ms(pids: list[int]) -> dict[int, float]:
-    times = {}
-    for pid in pids:
-        with contextlib.suppress(OSError):
-            times[pid] = time.clock_gettime(~pid << 3 | 2) * 1000
-    return times
 
 
 def measure(rung: Cluster, operation: Operation, rate: int, seconds: int, idle: Cost) -> Cost:

@@ -1,23 +1,23 @@
 #!/usr/bin/env python3
 """Runs the headline benchmarks, and replaces the marked parts of README.md and docs/benchmarks.md.
 
-Nothing is written unless all of them succeed.
+No page is written unless all of them succeed. After a failure, the next run of the same `rungd` resumes there.
 """
 
+import hashlib
 import json
 import os
 import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
 from harness import BIN, ROOT, require
 
-PACKAGES = """gunicorn haproxy memcached nginx pgbouncer postgresql-15 python3-pika python3-psycopg
+PACKAGES = """gunicorn haproxy linux-perf memcached nginx pgbouncer postgresql-15 python3-pika python3-psycopg
     rabbitmq-server redis-server wrk"""
 PGBENCH = "db --parts three --clients 16 --modes select-only,simple-update --seconds 2"
 QUEUE = "queue --only rung,rabbitmq --seconds 3"
@@ -33,6 +33,7 @@ TABLES = {
     "redis": ["cache --seconds 1 --durable --pipelines 1"],
     "queue": [f"{QUEUE} --nodes 1 --in-flight 1", f"{QUEUE} --nodes 3 --in-flight 500"],
     "idle": ["idle --nodes 3 --apps 50 --warmup 20 --seconds 30"],
+    "million": ["million --seconds 20"],
 }
 # The rows that the README repeats, with their titles there.
 README = {
@@ -43,6 +44,7 @@ README = {
     "PostgreSQL engine, simple-update, prepared: per second": "pgbench updates per second, three PostgreSQL servers",
     "PostgreSQL engine, saturated: CPU ms each": "CPU ms per request with SQL, Redis and a queue, at saturation",
 }
+README_MILLION = ["Embedded engine, page: median ms", "Embedded engine, page: p99 ms"]
 
 
 @dataclass
@@ -67,10 +69,10 @@ def markdown(header: list[str], rows: list[list[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in [header, ["---"] * len(header), *rows])
 
 
-def table(commands: list[str], rows: list[Row]) -> str:
+def table(rows: list[Row]) -> str:
     names = list(dict.fromkeys(name for row in rows for name in row.values))
     cells = [[row.measurement + row.mark(), *map(row.cell, names)] for row in rows]
-    return "".join(f"    scripts/bench.sh {it}\n" for it in commands) + "\n" + markdown(["measurement", *names], cells)
+    return markdown(["measurement", *names], cells)
 
 
 def summary(rows: dict[str, Row]) -> str:
@@ -91,11 +93,21 @@ def describe_run() -> str:
     )
 
 
-def run(command: list[str], results: Path) -> None:
-    print(f"\n== {time.strftime('%T')} {' '.join(command)}", flush=True)
-    os.sync()
-    if subprocess.call(command, env=os.environ | {"RUNG_RESULTS": str(results)}):
-        sys.exit(f"{' '.join(command)} failed; no page was changed")
+def run(command: list[str], folder: Path) -> list[Row]:
+    """Skips a command whose results are already in `folder`."""
+    results, partial = folder / digest(" ".join(command).encode()), folder / "partial"
+    if not results.exists():
+        print(f"\n== {time.strftime('%T')} {' '.join(command)}", flush=True)
+        partial.write_text("")
+        os.sync()
+        if subprocess.call(command, env=os.environ | {"RUNG_RESULTS": str(partial)}):
+            sys.exit(f"{' '.join(command)} failed; no page was changed. Run again to resume, or delete {folder} first.")
+        partial.rename(results)
+    return [Row(*json.loads(line)) for line in results.read_text().splitlines()]
+
+
+def digest(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()[:16]
 
 
 def main() -> None:
@@ -103,20 +115,21 @@ def main() -> None:
     os.chdir(ROOT)
     began, parts = time.monotonic(), {"run": describe_run()}
     all_rows: dict[str, Row] = {}
-    with tempfile.TemporaryDirectory() as folder:
-        plot = Path(folder, "journey.svg")
-        run(["scripts/journey.sh", "--page", os.devnull, "--picture", str(plot)], Path(os.devnull))
-        for name, commands in TABLES.items():
-            for command in commands:
-                run(["scripts/bench.sh", *command.split()], Path(folder, name))
-            rows = [Row(*json.loads(line)) for line in Path(folder, name).read_text().splitlines()]
-            parts[name] = table(commands, rows)
-            all_rows |= {row.measurement: row for row in rows}
-        parts["summary"] = summary(all_rows)
-        shutil.copy(plot, "docs")
+    folder = ROOT / "target/bench" / digest((BIN / "rungd").read_bytes())
+    folder.mkdir(parents=True, exist_ok=True)
+    plot = folder / "journey.svg"
+    run(["scripts/journey.sh", "--page", os.devnull, "--picture", str(plot)], folder)
+    for name, commands in TABLES.items():
+        rows = [row for it in commands for row in run(["scripts/bench.sh", *it.split()], folder)]
+        parts[name] = "".join(f"    scripts/bench.sh {it}\n" for it in commands) + "\n" + table(rows)
+        all_rows |= {row.measurement: row for row in rows}
+    parts["summary"] = summary(all_rows)
+    parts["users"] = table([all_rows[it] for it in README_MILLION])
+    shutil.copy(plot, "docs")
     marked = re.compile(r"(<!--bench:(\w+)-->).*?(<!--end-->)", re.DOTALL)
     for page in (Path("README.md"), Path("docs/benchmarks.md")):
         page.write_text(marked.sub(lambda it: f"{it[1]}\n\n{parts[it[2]]}\n\n{it[3]}", page.read_text()))
+    shutil.rmtree(folder)
     print(f"\nupdated README.md and docs/benchmarks.md after {(time.monotonic() - began) / 60:.0f} minutes")
 
 

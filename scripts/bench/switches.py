@@ -34,6 +34,14 @@ def servers(nodes: list[int]) -> list[int]:
     return found
 
 
+def cpu_ms(pids: list[int]) -> dict[int, float]:
+    times = {}
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            times[pid] = time.clock_gettime(~pid << 3 | 2) * 1000
+    return times
+
+
 def attach(pids: list[int], data: str) -> subprocess.Popen[bytes]:
     """Records until perf's input is closed. An attempt fails if a thread exits while perf attaches."""
     record = ["perf", "record", "-BNT", "--no-bpf-event", "--switch-events", "-e", "dummy", "-k", "mono", "-m", "8M"]
