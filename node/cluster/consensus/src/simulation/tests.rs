@@ -3,8 +3,6 @@ use std::time::Duration;
 use super::faulty_log::Bug;
 use super::run::{Kind, Outcome, Plan, run};
 
-/// How many seeds a run takes that is not told.
-const FEW: u64 = 3;
 /// The protocol library checks itself in debug builds, which takes its time.
 const SECONDS: u64 = if cfg!(debug_assertions) { 6 } else { 20 };
 const PROFILE: &str = if cfg!(debug_assertions) { "" } else { " --release" };
@@ -20,7 +18,7 @@ fn seeds() -> Vec<u64> {
     match (number("RUNG_SEED"), number("RUNG_SEEDS")) {
         (Some(seed), _) => vec![seed],
         (None, Some(count)) => (0..count).collect(),
-        (None, None) => (0..FEW).collect(),
+        (None, None) => (0..rung_test_support::size(3, 12)).collect(),
     }
 }
 

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use crate::run::{Bug, Stuck, Verdicts, run};
 
-/// How many seeds a run takes that is not told.
-const FEW: u64 = 24;
 /// A seed waits for most of its time, so several run at once. With too many of them
 /// the nodes of each have no time to do anything but elect primaries.
 const AT_ONCE: u64 = 6;
@@ -51,7 +49,7 @@ fn no_seed_breaks_a_promise() {
         Some(seed) => seed..seed + 1,
         None => {
             let first = number("RUNG_FIRST").unwrap_or(0);
-            first..first + number("RUNG_SEEDS").unwrap_or(FEW)
+            first..first + number("RUNG_SEEDS").unwrap_or(rung_test_support::size(24, 96))
         }
     };
     let failed = Mutex::new(Vec::new());
