@@ -105,6 +105,9 @@ impl Engine {
         if self == Self::Docker && self.probe(&["build", "--load", "--help"]).is_ok() {
             build.arg("--load");
         }
+        if self.needs_buildkit(recipe) {
+            build.env("DOCKER_BUILDKIT", "1");
+        }
         for (index, (id, secret)) in recipe.secrets.iter().enumerate() {
             let variable = format!("RUNG_BUILD_SECRET_{index}");
             match secret {
@@ -154,6 +157,12 @@ impl Engine {
         Ok(file)
     }
 
+    /// Before version 23, Docker defaults to the legacy builder, which has no `RUN --mount`.
+    /// Other builds use the default, because later versions need the buildx plugin otherwise.
+    fn needs_buildkit(self, recipe: &Recipe) -> bool {
+        self == Self::Docker && !(recipe.secrets.is_empty() && recipe.ssh.is_empty())
+    }
+
     fn command(self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.name());
         command.args(arguments).stdin(Stdio::null()).stdout(io::stderr());
@@ -188,4 +197,13 @@ impl Engine {
             Err(error) => EngineError::Run(command, error),
         })
     }
+}
+
+#[test]
+fn docker_needs_buildkit_for_secrets_and_ssh() {
+    let secrets = [("key".to_owned(), Secret::Env("KEY".to_owned()))].into();
+    let ssh = vec!["default".to_owned()];
+    assert!(Engine::Docker.needs_buildkit(&Recipe { secrets, ..Recipe::default() }));
+    assert!(Engine::Docker.needs_buildkit(&Recipe { ssh, ..Recipe::default() }));
+    assert!(!Engine::Docker.needs_buildkit(&Recipe::default()));
 }
