@@ -13,6 +13,7 @@ use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, NodeId};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::backlog::Backlog;
 use crate::peers::{self, PeerRequest};
@@ -22,6 +23,8 @@ use crate::{Backups, Catalog, Coverage, Target};
 const HOUR_MS: u64 = 3_600_000;
 pub(crate) const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// After a restart or failover, replicas need time to serve. A trial would fail without them.
+const START_DELAY: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_PROBLEMS: usize = 16;
 /// The cluster format whose nodes serve [`PeerRequest::Sample`].
@@ -36,7 +39,12 @@ pub(crate) fn spec(
     ChildSpec::actor("trial-restore", move |cx| {
         cx.watch(backups.trials.subscribe(), || Message::Requested);
         cx.every(CHECK_INTERVAL, || Message::Check);
-        Trial { backups: backups.clone(), target: target.clone(), backlog: backlog.clone() }
+        Trial {
+            backups: backups.clone(),
+            target: target.clone(),
+            backlog: backlog.clone(),
+            started: Instant::now(),
+        }
     })
 }
 
@@ -49,6 +57,7 @@ struct Trial {
     backups: Backups,
     target: Target,
     backlog: watch::Sender<Backlog>,
+    started: Instant,
 }
 
 /// An hour after the setup, a day after a failure, and otherwise weekly.
@@ -60,13 +69,17 @@ fn due_ms(record: &BackupRecord) -> u64 {
     }
 }
 
+fn is_due(due_ms: Option<u64>, uptime: Duration) -> bool {
+    uptime >= START_DELAY && due_ms.is_some_and(|it| now_ms() >= it)
+}
+
 impl Actor for Trial {
     type Message = Message;
     const INTERRUPTIBLE: bool = true;
 
     async fn handle(&mut self, message: Message, _: &Context<Message>) -> TaskResult {
         let control = &self.backups.host.control;
-        let is_due = control.state().backup.as_ref().is_some_and(|it| now_ms() >= due_ms(it));
+        let is_due = is_due(control.state().backup.as_ref().map(due_ms), self.started.elapsed());
         let is_requested = matches!(message, Message::Requested);
         if is_due || is_requested {
             let is_complete = is_requested || control.state().format < SAMPLE_FORMAT;
@@ -189,4 +202,11 @@ impl Trial {
         };
         Err(failure.next(format!("{repair}; run `ctl backup verify` again")))
     }
+}
+
+#[test]
+fn an_overdue_trial_waits_for_the_replicas_to_start() {
+    assert!(!is_due(Some(0), Duration::ZERO));
+    assert!(is_due(Some(0), START_DELAY));
+    assert!(!is_due(Some(u64::MAX), START_DELAY));
 }
