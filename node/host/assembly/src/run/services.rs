@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use rung_api::soft::NodeSoftState;
 use rung_consensus::{ByteStream, MeshNetwork};
 use rung_control_plane::state::sealed::ClusterKey;
 use rung_host::Host;
@@ -147,7 +146,7 @@ async fn soft_state_patch(node: Node, mut call: IncomingCall) -> Result<Bytes, C
 
 /// Takes in a peer's soft state. The answer means that this node routes by it.
 async fn soft_state(node: Node, call: IncomingCall) -> Result<Bytes, CallRefusal> {
-    let told: NodeSoftState = decode(&call.body)?;
+    let told = rung_host::cluster::soft_state::decode(&call.body)?;
     let (incarnation, version) = (told.incarnation, told.version);
     if incarnation != call.from_incarnation {
         let what = "the state belongs to another incarnation of that node";

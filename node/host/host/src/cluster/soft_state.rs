@@ -16,6 +16,7 @@ use rung_api::soft::patch::{self, Patch, PatchError};
 use rung_api::soft::{InstanceState, NodeSoftState, Shared};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::{CallError, Inbox};
+use rung_transport::CallRefusal;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -209,6 +210,11 @@ impl SoftState {
         let silent = |peer: &NodeId| acknowledged.get(peer).is_none_or(|(_, told)| *told < version);
         peers().into_iter().filter(silent).collect()
     }
+}
+
+/// Not generic, so that it is optimized even if its caller is not.
+pub fn decode(body: &[u8]) -> Result<NodeSoftState, CallRefusal> {
+    super::protocol::decode(body)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -103,8 +103,8 @@ impl Actor for Manager {
             });
         }
         let state = host.control.state();
-        status::publish(&self.replicas, &state);
-        let now = Arc::new(Observed { state, view: host.view(), on_disk: self.on_disk.clone() });
+        let view = status::publish(&self.replicas, &state);
+        let now = Arc::new(Observed { state, view, on_disk: self.on_disk.clone() });
         self.observed.send_replace(Arc::clone(&now));
         let needed = self.needed_actors(&now);
         self.children.retain(|database, _| needed.contains(database));

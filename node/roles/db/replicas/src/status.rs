@@ -14,7 +14,8 @@ use rung_proto::{GroupId, NodeId};
 use crate::member::{Member, set_if_different};
 use crate::{Replicas, recover, replica_name, shards};
 
-pub fn publish(replicas: &Replicas, state: &State) {
+/// Returns a view that includes the update.
+pub fn publish(replicas: &Replicas, state: &State) -> View {
     let (mut servers, mut statuses) = (Vec::new(), Vec::new());
     for (database, number, shard) in shards(state) {
         let snapshot = replicas.snapshot(&replica_name(&database.name, number));
@@ -44,6 +45,7 @@ pub fn publish(replicas: &Replicas, state: &State) {
         (name, if is_closed { without_clients(place) } else { place })
     });
     set_if_different(&replicas.places, Arc::new(places.collect()));
+    view
 }
 
 /// The status of a replica whose actor is stopping. A recovery must still wait for it, so it is
