@@ -199,8 +199,8 @@ impl<'a> Transfer<'a> {
             columns.extend_from_slice(&key);
             sources.extend_from_slice(&table.key);
         }
-        let (context, catalog) = (Context::new("", ""), &*tracker.catalog);
-        Self { name, table, key, columns, sources, context, catalog }
+        let context = Context { is_internal: true, ..Context::new("", "") };
+        Self { name, table, key, columns, sources, context, catalog: &tracker.catalog }
     }
 
     /// Types such as `regclass` are sent by name, because PostgreSQL assigns other OIDs.

@@ -20,7 +20,9 @@ pub(crate) fn encode_with_names(
         out.extend_from_slice(name.as_bytes());
         return Ok(());
     }
+    // Clients get numbers, which they can write back: the input of an array resolves no names.
     if let PgType::Array(element) = &data_type.base
+        && context.is_internal
         && element.is_named_oid()
         && let Ok(stored) = value.as_str()
     {
