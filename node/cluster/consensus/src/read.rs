@@ -260,6 +260,9 @@ impl Group {
     ) -> Result<Answer, Refusal> {
         let until = Instant::now() + Duration::from_millis(deadline_ms.into());
         let proof = read.proof;
+        if proof == Proof::Quorum {
+            self.confirm_abstainer(from).await;
+        }
         match self.confirmed_commit(read, until).await {
             Ok(commit) if proof == Proof::Quorum => Ok(Answer::ReadAt(Some(commit.index))),
             Ok(commit) => {

@@ -77,6 +77,24 @@ impl Group {
         });
     }
 
+    /// Sends a heartbeat to `node` if it abstains during a leadership transfer, when openraft sends
+    /// none. Its barrier needs one, and the election that ends the transfer may need its vote.
+    pub(crate) async fn confirm_abstainer(&self, node: NodeId) {
+        let is_transferring = |it: &Ballot| {
+            it.granted && it.node == self.0.node && self.0.sleep.is_transferring(it.term)
+        };
+        let Some(ballot) = self.0.log.ballot().filter(is_transferring) else {
+            return;
+        };
+        let call = |request| self.0.peers.call(node, request, &[], self.0.config.election_max());
+        // Heartbeats would keep any other replica from campaigning.
+        if let Ok(Answer::Complete(false)) = call(Request::IsComplete { deadline_ms: 0 }).await {
+            let commit = self.0.log.committed().filter(|it| it.term == ballot.term);
+            // The replica retries its barrier.
+            let _ = call(Request::Append { ballot, previous: None, commit, entries: 0 }).await;
+        }
+    }
+
     /// Whether a leader's `previous` entry contradicts a commit. Such a request is answered with a
     /// conflict, so that the leader searches for the fork. openraft would assume a match.
     ///

@@ -109,6 +109,10 @@ impl Sleep {
         self.revoke_lease();
     }
 
+    pub(crate) fn is_transferring(&self, term: u64) -> bool {
+        self.state().transfer_term == Some(term)
+    }
+
     /// The term of the last sleep, and the earliest time at which to campaign in it.
     pub(crate) fn election_deadline(&self) -> Option<(u64, Instant)> {
         let state = self.state();

@@ -191,6 +191,26 @@ fn a_leader_whose_transfer_was_lost_does_not_sleep() {
     });
 }
 
+#[test]
+fn a_transfer_to_an_abstaining_replica_ends_without_the_third_voter() {
+    for seed in 0..12 {
+        block_on(seed, async {
+            let (cluster, leader, group) = start(seed, sleepy()).await;
+            let others = followers(&cluster, leader);
+            cluster.crash(others[1], true);
+            write(&group, 1).await;
+            cluster.links.cut(others[0], leader);
+            let target = cluster.life(others[0]).unwrap().group;
+            target.abstain_until_current();
+            group.transfer_leader(others[0], SECOND / 20).await.unwrap_err();
+            cluster.links.mend();
+            let elapsed = time_to_replace(&cluster, leader, async || {}).await;
+            assert!(elapsed < 10 * SECOND, "seed {seed}: {elapsed:?}");
+            target.read_barrier(SECOND).await.unwrap();
+        });
+    }
+}
+
 /// The responses are delayed, so the old leader keeps sending heartbeats after the election.
 #[test]
 fn shared_heartbeats_do_not_confirm_a_deposed_leader() {
