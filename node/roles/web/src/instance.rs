@@ -320,6 +320,14 @@ impl Instance {
             if let Some(problem) = self.lifecycle.problem() {
                 warn!(%app, %id, problem, "instance");
             }
+            // Before `report` opens the gate.
+            if state == InstanceState::Healthy {
+                let since_ms = crate::unsaved::begin_watching().await;
+                let (private, spec) = (self.shared.private_dir(id), Arc::clone(&self.spec));
+                tokio::task::spawn_blocking(move || {
+                    crate::retained::mark(&private, &spec, since_ms)
+                });
+            }
         }
         self.report();
         for action in actions {
@@ -373,10 +381,6 @@ impl Instance {
             Some((before, since_ms)) if before == state => since_ms,
             _ => logs::now_ms(),
         };
-        if state == InstanceState::Healthy && self.reported != Some((state, since_ms)) {
-            let (private, spec) = (self.shared.private_dir(self.spec.id), Arc::clone(&self.spec));
-            tokio::task::spawn_blocking(move || crate::retained::mark(&private, &spec, since_ms));
-        }
         self.reported = Some((state, since_ms));
         let problem = self.lifecycle.problem().map(|why| format!("{why}{}", self.last.text()));
         self.shared.publish(InstanceStatus {

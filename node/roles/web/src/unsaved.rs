@@ -3,8 +3,10 @@
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
+use rustix::time::{ClockId, clock_gettime};
 
 /// The entries to read before files are discarded.
 pub const FULL_SCAN: usize = 200_000;
@@ -50,6 +52,22 @@ pub struct UnsavedScan {
     pub visited: usize,
     max_entries: usize,
     since_ms: u64,
+}
+
+/// Returns a `since_ms` for [`scan`] that covers all later writes and no earlier ones. The kernel
+/// stamps files with a clock that lags by a tick or two, so this waits for that clock.
+pub(crate) async fn begin_watching() -> u64 {
+    let now_ms = |clock| {
+        let now = clock_gettime(clock);
+        u64::try_from(now.tv_sec * 1000 + now.tv_nsec / 1_000_000).unwrap_or_default()
+    };
+    let mut since_ms = now_ms(ClockId::Realtime) + 1;
+    while now_ms(ClockId::RealtimeCoarse) < since_ms {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        // The clock may have been set back.
+        since_ms = since_ms.min(now_ms(ClockId::Realtime) + 1);
+    }
+    since_ms
 }
 
 /// Lists the files in the folders of a start that were modified after `since_ms`. What an app
@@ -137,6 +155,18 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_write_of_the_first_request_is_reported_and_one_of_the_startup_is_not() {
+        for _ in 0..20 {
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir(dir.path().join("app")).unwrap();
+            fs::write(dir.path().join("app/generated"), "x").unwrap();
+            let since_ms = begin_watching().await;
+            fs::write(dir.path().join("app/upload"), "x").unwrap();
+            assert_eq!(scan(dir.path(), false, since_ms, FULL_SCAN).paths, ["upload"]);
+        }
+    }
 
     #[test]
     fn only_recent_files_that_look_like_data_are_reported() {
