@@ -17,6 +17,8 @@ const WHILE: Duration = Duration::from_millis(100);
 /// Whoever has executed something is waited for, for longer than a test takes.
 fn waits_long(config: &mut ShardConfig) {
     (config.limits.gather, config.limits.active) = (4 * PATIENCE, 4 * PATIENCE);
+    // A transaction whose statements were preempted for longer would stay on its old snapshot.
+    config.limits.inline = PATIENCE;
 }
 
 async fn run(draft: &mut WriteTransaction, sql: &'static str) -> Result<i64, ShardError> {
