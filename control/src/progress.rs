@@ -24,9 +24,14 @@ impl Progress {
     pub fn line(&mut self, at: usize, step: &Step, style: Style) -> Option<String> {
         let now = (step.state, step.note.clone());
         let is_news = self.shown.get(at) != Some(&now) && step.state != StepState::Waiting;
+        let is_first = self.shown.get(at).is_none_or(|it| it.0 == StepState::Waiting);
         match self.shown.get_mut(at) {
             Some(shown) => *shown = now,
             None => self.shown.push(now),
+        }
+        let is_reached = matches!(step.state, StepState::Running | StepState::Done);
+        if is_reached && step.name.starts_with("warning: ") && step.note.is_empty() {
+            return is_first.then(|| clean(&step.name));
         }
         is_news.then(|| line(step.state, &step.name, &step.note, style))
     }
@@ -93,6 +98,14 @@ mod tests {
         assert!(progress.lines(&first, plain).is_empty());
         let second = operation(&[("a", StepState::Done, ""), ("b", StepState::Failed, "no room")]);
         assert_eq!(progress.lines(&second, plain), ["  done    a", "  failed  b: no room"]);
+    }
+
+    #[test]
+    fn a_warning_starts_its_line_and_is_shown_once() {
+        let (mut progress, style) = (Progress::default(), Style { marks: false, color: false });
+        let lines = [StepState::Waiting, StepState::Running, StepState::Done]
+            .map(|state| progress.lines(&operation(&[("warning: a", state, "")]), style));
+        assert_eq!(lines.concat(), ["warning: a"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Protects the files that an app has written outside its volume and shared directories.
 
 use rung_api::soft::UnsavedFiles;
-use rung_api::{ChangeAnswer, ChangeRequest, DataGuard, Finding};
+use rung_api::{ChangeAnswer, ChangeRequest, Finding};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::PlannedMount;
 use rung_bundle::manifest::project::STAGING;
@@ -61,10 +61,10 @@ pub async fn protect(
     } else if !lost.is_empty() {
         warn(screen, client, app).await;
     }
+    let guard = request.guard.get_or_insert_default();
+    guard.accept_data_loss = options.accept_data_loss;
     // Only the leader knows which services restart.
-    let unsaved = lost.iter().filter_map(|it| service_with_data(it, manifest)).collect();
-    request.guard =
-        Some(Box::new(DataGuard { accept_data_loss: options.accept_data_loss, unsaved }));
+    guard.unsaved = lost.iter().filter_map(|it| service_with_data(it, manifest)).collect();
     let is_strict = manifest.release.as_ref().is_some_and(|it| it.check == Some(true));
     let data = lost.iter().find(|it| it.has_data && is_strict && !options.accept_data_loss);
     let Some(data) = data else { return Ok(()) };

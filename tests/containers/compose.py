@@ -210,6 +210,8 @@ def check_guard(rung):
     declare("./data:/assets")
     found = refusal(rung, "deploy", "notes")
     assert "would find /paths/data" in found and "had KEY" in found, found
+    found = refusal(rung, "deploy", "notes", "--accept-missing-secrets")
+    assert "would find /paths/data" in found and "had KEY" not in found, found
     rung.ctl("deploy", "notes", "--accept-data-loss")
     rung.ctl("app", "rm", "notes", "--with-data")
 

@@ -25,9 +25,12 @@ pub struct Findings {
     pub unsupported: BTreeMap<String, String>,
     #[serde(skip)]
     pub declared: Declared,
-    /// The files from which services get variables or secrets.
+    /// The files from which services get variables or secrets, each with the names of its secrets.
     #[serde(skip)]
-    pub secret_files: BTreeSet<String>,
+    pub(crate) secret_files: BTreeMap<String, BTreeSet<String>>,
+    /// The path of `.env`, and those of its variables that the Compose files read.
+    #[serde(skip)]
+    pub(crate) interpolated: (String, BTreeMap<String, String>),
 }
 
 impl Findings {

@@ -12,6 +12,7 @@ mod interpolate;
 mod load;
 mod mounts;
 mod ports;
+mod readers;
 mod resolve;
 mod select;
 mod service;

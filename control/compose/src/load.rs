@@ -1,6 +1,7 @@
 //! Reads and merges Compose files, following the Compose specification.
 
 use rung_bundle::build::Source;
+use rung_bundle::manifest::project::secret_in;
 use serde_json::{Map, Value, json};
 
 use crate::error::{Error, Findings, invalid};
@@ -17,6 +18,7 @@ const MAX_READS: usize = 256;
 const MAX_DEPTH: usize = 16;
 
 /// What Compose reads.
+#[derive(Clone)]
 pub struct Input<'a> {
     pub source: &'a dyn Source,
     /// The absolute path of the source.
@@ -78,19 +80,15 @@ pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Resu
     } else {
         settings.profiles.join(",")
     };
+    let mut granted = Vec::new();
     for (name, keys) in entries(&services.unwrap_or_default()) {
         let mut service: Service =
             serde_json::from_value(keys.clone()).map_err(|it| invalid(name, it))?;
         let is_active =
             |it: &String| profiles.split(',').any(|active| [it, "*"].contains(&active.trim()));
         if service.profiles.is_empty() || service.profiles.iter().any(is_active) {
-            loader.complete(&mut service, directory, &input.folder)?;
-            let secrets = service
-                .secrets
-                .iter()
-                .filter_map(|it| document.secrets.get(&it.source)?.file.as_ref());
-            let files = service.env_file.iter().map(|it| &it.path).chain(secrets);
-            findings.secret_files.extend(files.filter(|it| source.has(it)).cloned());
+            loader.complete(&mut service, directory, &input.folder, findings)?;
+            granted.extend(service.secrets.iter().map(|it| it.source.clone()));
             document.services.insert(name.clone(), service);
         }
     }
@@ -108,14 +106,18 @@ pub fn load(input: &Input, settings: &Settings, findings: &mut Findings) -> Resu
     }
     let Lookups { unset, supplied } = loader.lookups;
     unset.iter().for_each(|name| findings.warn(name, "it is not set, and becomes an empty string"));
-    let is_from_file = |name: &String| {
-        loader.variables.contains_key(name)
-            && !input.shell.contains_key(name)
-            && !is("^(PWD$|COMPOSE_)", name)
-    };
-    if input.env_file.is_none() && supplied.keys().any(is_from_file) {
-        findings.secret_files.insert(join(directory, ".env"));
+    let is_from_file =
+        |name: &String| !input.shell.contains_key(name) && !is("^(PWD$|COMPOSE_)", name);
+    let (path, mut variables) = (join(directory, ".env"), loader.variables.clone());
+    variables
+        .retain(|it, _| input.env_file.is_none() && supplied.contains_key(it) && is_from_file(it));
+    for (name, secret) in document.secrets.iter().filter(|it| granted.contains(it.0)) {
+        let is_variable = secret.environment.as_ref().is_some_and(|it| variables.contains_key(it));
+        if let Some(file) = secret.file.as_ref().or(is_variable.then_some(&path)) {
+            findings.secret_files.entry(file.clone()).or_default().insert(name.clone());
+        }
     }
+    findings.interpolated = (path, variables);
     findings.declared.inputs = supplied;
     Ok(Project { name, document })
 }
@@ -219,6 +221,7 @@ impl Loader<'_> {
         service: &mut Service,
         directory: &str,
         folder: &str,
+        findings: &mut Findings,
     ) -> Result<(), Error> {
         let mut from_files = Variables::new();
         for file in &service.env_file {
@@ -228,15 +231,21 @@ impl Loader<'_> {
             let text = text.ok_or_else(|| {
                 invalid(&file.path, "`env_file` names it, but there is no such file")
             })?;
-            if file.format.as_deref() == Some("raw") {
+            let own: Variables = if file.format.as_deref() == Some("raw") {
                 let lines = text.lines().map(str::trim_start).filter(|it| !it.starts_with('#'));
-                from_files.extend(
-                    lines.filter_map(|it| it.split_once('=')).map(|it| (it.0.into(), it.1.into())),
-                );
+                lines
+                    .filter_map(|it| it.split_once('='))
+                    .map(|it| (it.0.into(), it.1.into()))
+                    .collect()
             } else {
                 let known = from_files.clone().into_iter().chain(self.variables.clone()).collect();
-                from_files.extend(env_file(&file.path, &text, &known, &mut self.lookups)?);
+                env_file(&file.path, &text, &known, &mut self.lookups)?
+            };
+            for (name, value) in &own {
+                let secrets = findings.secret_files.entry(file.path.clone()).or_default();
+                secrets.extend(secret_in(name, value).map(|_| name.clone()));
             }
+            from_files.extend(own);
         }
         let arguments = service.build.iter_mut().flat_map(|it| &mut it.args);
         for (name, value) in

@@ -1,7 +1,7 @@
 //! A service's volumes, bind mounts, secrets and configs.
 
 use rung_bundle::build::Source;
-use rung_bundle::manifest::project::{Mount, MountSource, NAMED_VOLUMES, STAGING};
+use rung_bundle::manifest::project::{Mount, MountSource, NAMED_VOLUMES, STAGING, is_data_file};
 
 use crate::error::{Error, Findings, invalid};
 use crate::load::Project;
@@ -157,7 +157,13 @@ impl Mounter<'_> {
             if !mount.read_only.0 && self.chosen_form(path).is_none() {
                 let advice =
                     "add :ro, mount its directory, or set it to \"copy\" in [compose.paths]";
-                self.findings.warn(self.name, format!("./{path} would lose its changes, so a new mount of it stops the deploy; {advice}"));
+                let effect = if is_data_file(target) {
+                    ", so a new mount of it stops the deploy"
+                } else {
+                    ""
+                };
+                self.findings
+                    .warn(self.name, format!("./{path} would lose its changes{effect}; {advice}"));
                 self.findings
                     .declared
                     .writable_files

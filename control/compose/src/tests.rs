@@ -62,3 +62,29 @@ fn aliases_and_variables_cannot_exhaust_memory() {
         assert!(read(&files).is_err_and(|it| it.to_string().contains("too ")), "{path}");
     }
 }
+
+#[test]
+fn variables_are_traced_to_the_active_services_that_read_them() {
+    let compose = "secrets: {s: {environment: SIGNING}}\nservices:\n \
+        tests: {image: t, profiles: [t], environment: {A: $CI_TOKEN, B: $TEST_KEY}}\n \
+        web: {image: 'w:$TAG', command: x $FLAG, env_file: ['${FILE:-a.env}', b.env], secrets: [s],\n  \
+        environment: {KEY: $BILLING, URL: 'a://u:${PASS:-dev}@$TAG'}}";
+    let files = BTreeMap::from([
+        ("compose.yml", compose.as_bytes()),
+        (".env", b"TAG=v1\nBILLING=a\nTEST_KEY=b\nUNUSED_KEY=c\nSIGNING=d"),
+        ("a.env", b"LOG_LEVEL=info"),
+        ("b.env", b"SECRET=e"),
+    ]);
+    let input =
+        Input { source: &files, folder: "/a".into(), shell: BTreeMap::new(), env_file: None };
+    let settings = Settings { files: vec!["compose.yml".into()], ..Settings::default() };
+    let project = resolve(&input, &settings).unwrap();
+    assert_eq!(
+        format!("{:?}", project.readers_of_unset(&input, &settings)),
+        r#"{"CI_TOKEN": {}, "FLAG": {("web", "")}, "PASS": {("web", "URL")}}"#
+    );
+    assert_eq!(
+        format!("{:?}", project.secrets_by_file(&input, &settings)),
+        r#"{".env": {"BILLING", "s"}, "a.env": {}, "b.env": {"SECRET"}}"#
+    );
+}

@@ -61,9 +61,12 @@ pub struct Variant {
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct UnsavedOptions {
-    /// Deploy even if the app would no longer find its data, or lose a variable of its Compose files
+    /// Deploy even if the app would no longer find its data; includes --accept-missing-secrets
     #[arg(long)]
     pub accept_data_loss: bool,
+    /// Deploy even if a Compose service would lose a secret that the last deploy supplied
+    #[arg(long)]
+    pub accept_missing_secrets: bool,
     /// The instance whose files a new volume starts with, if several have some
     #[arg(long, value_name = "ID|none")]
     pub adopt: Option<String>,

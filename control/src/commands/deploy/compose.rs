@@ -6,7 +6,7 @@ mod plan;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rung_api::{Change, ReleaseSource};
+use rung_api::{Change, DataGuard, ReleaseSource};
 use rung_bundle::build::Folder;
 use rung_bundle::manifest::project::Project;
 use rung_bundle::manifest::{FILE_NAME, PlannedMount};
@@ -32,6 +32,7 @@ pub struct Deploy {
     table: Table,
     settings: Settings,
     resolved: Resolved,
+    guard: DataGuard,
 }
 
 pub fn input<'a>(source: &'a Folder<'a>, env_file: Option<String>) -> Input<'a> {
@@ -65,32 +66,52 @@ impl Deploy {
             files::read_text(if path == "-" { Path::new("/dev/stdin") } else { path })
         };
         let env_file = arguments.env_file.as_deref().map(read).transpose()?;
-        let resolved = rung_compose::resolve(&input(&Folder(&folder), env_file), &settings)
-            .map_err(invalid)?;
-        let deploy = Self { folder, table, settings, resolved };
+        let source = Folder(&folder);
+        let input = input(&source, env_file);
+        let resolved = rung_compose::resolve(&input, &settings).map_err(invalid)?;
+        let guard = DataGuard {
+            accept_missing_secrets: arguments.unsaved.accept_missing_secrets,
+            readers: resolved.readers_of_unset(&input, &settings),
+            ..DataGuard::default()
+        };
+        let mut deploy = Self { folder: folder.clone(), table, settings, resolved, guard };
         if arguments.variant.name.is_some() {
-            deploy.refuse_shared_secrets(arguments.env_file.as_deref())?;
+            deploy.check_shared_files(&input, arguments.env_file.as_deref())?;
         }
         Ok(Some(deploy))
     }
 
-    /// Refuses to give another app the files of secrets that the project reads without --env-file.
-    fn refuse_shared_secrets(&self, env_file: Option<&Path>) -> Result<(), Failure> {
-        let original =
-            rung_compose::resolve(&input(&Folder(&self.folder), None), &self.settings).ok();
+    /// Refuses to give another app the secrets in files that the project reads without --env-file.
+    fn check_shared_files(
+        &mut self,
+        input: &Input,
+        env_file: Option<&Path>,
+    ) -> Result<(), Failure> {
+        let (plain, settings) = (Input { env_file: None, ..input.clone() }, &self.settings);
+        let original = rung_compose::resolve(&plain, settings).ok();
+        let original = original.map(|it| it.secrets_by_file(&plain, settings));
         let chosen = env_file.and_then(|it| it.canonicalize().ok());
-        let mut shared = self.resolved.findings.secret_files.clone();
-        shared.retain(|path| {
-            let is_accepted = self.settings.accept.contains(&format!("shared.{path}"));
-            original.as_ref().is_none_or(|it| it.findings.secret_files.contains(path))
+        let mut files = self.resolved.secrets_by_file(input, settings);
+        files.retain(|path, _| {
+            let is_accepted = settings.accept.contains(&format!("shared.{path}"));
+            original.as_ref().is_none_or(|it| it.contains_key(path))
                 && self.folder.join(path).canonicalize().ok() != chosen
                 && (!is_accepted || Path::new(path).ends_with(".env"))
         });
+        let mut shared = Vec::new();
+        for (path, secrets) in files {
+            if secrets.is_empty() {
+                let warning = "the original app reads it too; none of its variables looks secret";
+                self.resolved.findings.warn(&path, warning);
+            } else {
+                shared.push(format!("{path} ({})", Vec::from_iter(secrets).join(", ")));
+            }
+        }
         if shared.is_empty() {
             return Ok(());
         }
         Err(Failure::new(Code::Usage, "with --as, the app would get the original's secrets")
-            .because(clean(&format!("both read {}", Vec::from_iter(shared).join(", "))))
+            .because(clean(&format!("both read {}", shared.join(", "))))
             .next(
                 "pass its own variables with --env-file, and let them select its files, as in \
                  `env_file: ${ENV_FILE:-.env}`; to share a file other than .env, add \
@@ -178,6 +199,7 @@ impl Deploy {
         let mut request = mutation::request(Change::DeployWithEnv { bundle, set });
         let commit = crate::commands::releases::commit(&self.folder).await;
         request.source = Some(Box::new(ReleaseSource { commit, image: None }));
+        request.guard = Some(Box::new(std::mem::take(&mut self.guard)));
         let (mounts, options) = (self.mounts(), &arguments.unsaved);
         Box::pin(unsaved::protect(screen, client, &manifest, mounts, options, &mut request))
             .await?;

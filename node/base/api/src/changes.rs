@@ -1,6 +1,6 @@
 //! Changes that operators ask for, and what they hear of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::{Digest, OperationId, Prefix, Role};
 use serde::{Deserialize, Serialize};
@@ -366,6 +366,18 @@ pub struct DataGuard {
     pub accept_data_loss: bool,
     /// The services that would lose data in a restart, each with examples of its files.
     pub unsaved: BTreeMap<String, String>,
+    /// Waives only the check of variables, which `accept_data_loss` includes.
+    pub accept_missing_secrets: bool,
+    /// For unset variables of the Compose files: the services that read them, each with the variable
+    /// that it gets, or an empty string for another setting. Any service may read an unlisted one.
+    pub readers: BTreeMap<String, BTreeSet<(String, String)>>,
+}
+
+impl DataGuard {
+    /// For a request without one. Its client cannot send `--accept-data-loss`, and so is only warned.
+    pub fn of_older_client() -> Self {
+        Self { accept_data_loss: true, ..Self::default() }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 //! secret is not in the manifest: each service names a sealed variable with its [`Execution`].
 
 mod execution;
+mod sensitive;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ pub use execution::{
 };
 use rung_proto::run::RunKind;
 use rung_proto::{Digest, Role};
+pub use sensitive::{is_data_file, is_secret_name, secret_in};
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -28,7 +28,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     crate::queries::containers::settle(&mut release.manifest, state, view);
     super::projects::locate_volumes(&mut release.manifest, state);
     adoption::request(&mut release.manifest, adopt, &executions, state);
-    super::guard::check(&release.manifest, &executions, &guard, state, view)?;
+    let warnings = super::guard::check(&release.manifest, &executions, &guard, state, view)?;
     if let Some(project) = &mut release.manifest.project {
         project.declared.take_if(|_| state.format < Declared::FORMAT);
     }
@@ -62,6 +62,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
     }
     steps.extend(waits);
+    steps.extend(warnings.iter().map(|it| apply(format!("warning: {it}"), Vec::new())));
     if let Some((name, note)) = crate::queries::sandbox::check(manifest, state, view)? {
         steps.insert(0, apply(name, vec![note]));
     }

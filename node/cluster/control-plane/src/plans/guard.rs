@@ -1,12 +1,15 @@
-//! Stops a deploy after which a service would miss its data or its variables.
+//! Stops a deploy after which a service would miss its data or a secret, and warns of lesser losses.
 
 mod storage;
 #[cfg(test)]
 mod tests;
+mod variables;
+
+use std::collections::BTreeSet;
 
 use rung_api::DataGuard;
 use rung_bundle::Manifest;
-use rung_bundle::manifest::project::{Execution, MountSource};
+use rung_bundle::manifest::project::{Execution, MountSource, is_data_file, is_secret_name};
 use rung_proto::{Code, Failure, Role};
 
 use self::storage::Backing;
@@ -16,16 +19,19 @@ use crate::queries::volumes::outage;
 use crate::state::projects::runs_alike;
 use crate::state::{AppRecord, State};
 
+const MAX_LISTED: usize = 20;
+
+/// Returns warnings, which include the problems that the client has accepted.
 pub(super) fn check(
     new: &Manifest,
     executions: &Executions,
     guard: &DataGuard,
     state: &State,
     view: &View,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
     let old = state.apps.get(&new.name).and_then(AppRecord::current_manifest);
     check_writable_files(old, new, executions)?;
-    let Some(old) = old.filter(|_| !guard.accept_data_loss) else { return Ok(()) };
+    let Some(old) = old else { return Ok(Vec::new()) };
     let mut hidden = storage::hidden(old, new, executions);
     hidden.retain(|it| it.backing != Backing::Volume || !is_volume_lost(new, state, view));
     let mut problems =
@@ -34,15 +40,24 @@ pub(super) fn check(
         let remedy = "mount a new volume at their directory, which adopts all but mounted files";
         problems.push((format!("{service} wrote outside a volume: {files}"), remedy.to_owned()));
     }
-    for name in missing_inputs(old, new, executions) {
-        let remedy = "restore .env, pass --env-file, or set the variables in the shell";
-        problems.push((
-            format!("the last deploy had {name}, and this one does not"),
-            remedy.to_owned(),
-        ));
+    let flag = if problems.is_empty() { "--accept-missing-secrets" } else { "--accept-data-loss" };
+    let mut lost = variables::losses(old, new, executions, guard);
+    if guard.accept_missing_secrets {
+        lost.others.append(&mut lost.secrets);
     }
-    if problems.is_empty() {
-        return Ok(());
+    let missing = |names: &str| format!("the last deploy had {names}, and this one does not");
+    for name in lost.secrets {
+        let remedy = "restore .env, pass --env-file, or set the variables in the shell";
+        problems.push((missing(name), remedy.to_owned()));
+    }
+    if problems.is_empty() || guard.accept_data_loss {
+        let mut warnings = Vec::from_iter(problems.into_iter().take(MAX_LISTED).map(|it| it.0));
+        let uncertain = |names| format!("values change that depend on unset variables: {names}");
+        let variables =
+            [list(lost.others).map(|it| missing(&it)), list(lost.uncertain).map(uncertain)];
+        let undo = format!("; `ctl rollback {}` restores the values", new.name);
+        warnings.extend(variables.into_iter().flatten().map(|it| it + &undo));
+        return Ok(warnings);
     }
     // One flag accepts them all, so the refusal lists them all.
     let (reasons, mut remedies): (Vec<_>, Vec<_>) = problems.into_iter().unzip();
@@ -52,7 +67,16 @@ pub(super) fn check(
         format!("this deploy would hide data or variables from {}", new.name),
     )
     .because(reasons.join("\n"))
-    .next(format!("{}; --accept-data-loss deploys it as it is", remedies.join("; "))))
+    .next(format!("{}; {flag} deploys it as it is", remedies.join("; "))))
+}
+
+/// Secrets come first, because a long list is truncated.
+fn list(names: BTreeSet<&str>) -> Option<String> {
+    let mut names = Vec::from_iter(names);
+    names.sort_by_key(|it| !is_secret_name(it));
+    let rest = if names.len() > MAX_LISTED { " and others" } else { "" };
+    names.truncate(MAX_LISTED);
+    (!names.is_empty()).then(|| names.join(", ") + rest)
 }
 
 fn remedy(app: &str, store: Option<Role>) -> String {
@@ -91,20 +115,7 @@ fn execution<'a>(manifest: &Manifest, name: &str, all: &'a Executions) -> Option
     all.get(&manifest.project.as_ref()?.services.get(name)?.sealed)
 }
 
-fn missing_inputs<'a>(old: &Manifest, new: &'a Manifest, all: &Executions) -> Vec<&'a String> {
-    let was_supplied = |name: &&String| match old.declared() {
-        Some(declared) => declared.inputs.get(*name) == Some(&true),
-        // A release from before format 20 shows only the variables of its containers.
-        None => new.project.iter().flat_map(|it| it.services.keys()).any(|service| {
-            let [before, after] = [old, new].map(|it| execution(it, service, all)?.env.get(*name));
-            before.is_some_and(|it| !it.is_empty()) && before != after
-        }),
-    };
-    let inputs = new.declared().into_iter().flat_map(|it| &it.inputs);
-    inputs.filter(|it| !*it.1).map(|it| it.0).filter(was_supplied).collect()
-}
-
-/// A writable file may hold data, so it is a copy only if it already is one.
+/// A writable file that looks like data is a copy only if it already is one. `ctl` warns of others.
 fn check_writable_files(
     old: Option<&Manifest>,
     new: &Manifest,
@@ -117,7 +128,7 @@ fn check_writable_files(
         })
     };
     let files = new.declared().into_iter().flat_map(|it| &it.writable_files);
-    let files = files.filter(|(service, target)| !is_copy(service, target));
+    let files = files.filter(|(service, target)| is_data_file(target) && !is_copy(service, target));
     let files = Vec::from_iter(files.map(|(service, target)| format!("{target} in {service}")));
     if files.is_empty() {
         return Ok(());

@@ -1,5 +1,6 @@
 mod edits;
 mod model;
+mod variables;
 
 use rung_api::soft::{InstanceState, InstanceStatus, VolumeStatus};
 use rung_api::{Change, OperationState};
