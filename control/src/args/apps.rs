@@ -28,6 +28,9 @@ pub enum EnvCommand {
         /// Read NAME=VALUE lines from a file, or from standard input with -
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
+        /// Keep the change even if the app fails with it
+        #[arg(long)]
+        no_rollback: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -40,6 +43,9 @@ pub enum EnvCommand {
         /// Variable names
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        /// Keep the change even if the app fails with it
+        #[arg(long)]
+        no_rollback: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },

@@ -19,16 +19,16 @@ use crate::{env_file, mutation};
 pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
         EnvCommand::Ls { app } => return list_env(screen, client, &app).await,
-        EnvCommand::Set { app, variables, file, options } => {
+        EnvCommand::Set { app, variables, file, no_rollback, options } => {
             let mut set = BTreeMap::new();
             if let Some(path) = file {
                 set = env_file::read(&path, &[])?.set;
             }
             add_variables(&mut set, variables.iter().map(String::as_str))?;
-            (Change::SetEnv { app, set, unset: Vec::new() }, options)
+            (Change::SetEnv { app, set, unset: Vec::new(), no_rollback }, options)
         }
-        EnvCommand::Unset { app, names, options } => {
-            (Change::SetEnv { app, set: BTreeMap::new(), unset: names }, options)
+        EnvCommand::Unset { app, names, no_rollback, options } => {
+            (Change::SetEnv { app, set: BTreeMap::new(), unset: names, no_rollback }, options)
         }
     };
     if let Change::SetEnv { app, .. } = &change {

@@ -217,11 +217,21 @@ async fn each_command_asks_for_its_change() {
         ),
         (
             vec!["env", "unset", "photos", "LOG"],
-            Change::SetEnv { app: photos(), set: [].into(), unset: vec!["LOG".to_owned()] },
+            Change::SetEnv {
+                app: photos(),
+                set: [].into(),
+                unset: vec!["LOG".to_owned()],
+                no_rollback: false,
+            },
         ),
         (
             vec!["env", "set", "photos", "LOG=debug", "--file", secrets.to_str().unwrap()],
-            Change::SetEnv { app: photos(), set: set.into(), unset: Vec::new() },
+            Change::SetEnv {
+                app: photos(),
+                set: set.into(),
+                unset: Vec::new(),
+                no_rollback: false,
+            },
         ),
     ];
     for (arguments, change) in cases {

@@ -56,6 +56,9 @@ pub enum Change {
         app: String,
         set: BTreeMap<String, String>,
         unset: Vec<String>,
+        /// Keeps the new values even if the app fails with them. Since format 21.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        no_rollback: bool,
     },
     /// Replaces the app's processes, with the same release and variables.
     Restart {

@@ -108,6 +108,7 @@ mod history;
 mod logs;
 mod metrics;
 mod operators;
+pub mod page;
 mod postgres;
 mod queues;
 mod redis;

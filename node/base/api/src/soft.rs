@@ -83,6 +83,8 @@ pub struct InstanceStatus {
     /// The moving average of its memory and CPU use over about five minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub average_usage: Option<Usage>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<crate::page::PageReport>,
 }
 
 impl InstanceStatus {
@@ -103,6 +105,7 @@ impl InstanceStatus {
             held: 0,
             usage: None,
             average_usage: None,
+            page: None,
         }
     }
 }
@@ -452,6 +455,9 @@ impl NodeSoftState {
         self.role_cpu.retain(|cpu| cpu.role.is_none_or(known));
         for actor in &mut self.actors {
             actor.role = actor.role.filter(|role| known(*role));
+        }
+        if format < crate::page::FORMAT {
+            self.instances.iter_mut().for_each(|instance| instance.page = None);
         }
         if format < 19 {
             self.sessions.clear();

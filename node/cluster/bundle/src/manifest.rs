@@ -38,7 +38,7 @@ pub use bucket::{Bucket, ExternalBucket};
 pub use cache::{Cache, CacheScope, Eviction};
 pub use db::{Consistency, Db, TransactionPool};
 pub use env::{EnvRef, MAX_VARIABLE_BYTES, MAX_VARIABLES, ResolveError, UrlPart, check_variable};
-pub use files::Files;
+pub use files::{FileRules, Files};
 pub use image::{Container, Healthcheck, Image, signal};
 pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
@@ -241,6 +241,8 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.has_static_rules_or_image() => 21,
+            _ if web.port_check => rung_api::page::FORMAT,
             _ if self.backlogs().next().is_some() => rung_api::backlog::FORMAT,
             _ if self.project.is_some() => project::Project::FORMAT,
             _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
@@ -436,7 +438,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     reader.read(&raw.name, |name| check_name(name))?;
     let whole = |message: &str| ManifestError { line: None, message: message.to_owned() };
     let has_background = !raw.worker.is_empty() || !raw.cron.is_empty() || raw.project.is_some();
-    let has_static = raw.files.is_some();
+    let (has_static, has_image) = (raw.files.is_some(), raw.image.is_some());
     let is_private = raw.web.as_ref().is_some_and(|web| web.get_ref().private == Some(true));
     let (domain, aliases) = match &raw.domain {
         Some(domain) => routing::domains(text, domain)?,
@@ -451,8 +453,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
             "the app runs nothing; add [web], [static], [worker.NAME] or [cron.NAME]",
         ));
     }
-    if raw.image.is_some() && (raw.build.is_some() || raw.files.is_some()) {
-        return Err(whole("an image is deployed unmodified; remove [build] and [static]"));
+    if has_image && raw.build.is_some() {
+        return Err(whole("an image is deployed unmodified; remove [build]"));
     }
     let has_new_units = (raw.web.iter().flat_map(|web| web.get_ref().durations()))
         .chain(raw.worker.values().flat_map(workers::RawWorker::durations))
@@ -492,7 +494,10 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,
         workers: workers::workers(text, raw.worker)?,
         cdn: raw.cdn.map(|RawCdn {}| Cdn {}),
-        files: raw.files.map(|raw| files::files(reader, &raw, has_processes)).transpose()?,
+        files: raw
+            .files
+            .map(|raw| files::files(reader, &raw, has_processes, has_image))
+            .transpose()?,
         metrics,
         build: raw.build.map(|raw| runs::build(reader, raw)).transpose()?,
         release: raw.release.map(|raw| runs::release(reader, raw)).transpose()?,
@@ -501,12 +506,11 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         image: raw.image.map(|raw| image::image(reader, raw)).transpose()?,
     };
     if let Some(raw) = &raw.bucket {
-        let (hosts, has_image) = (manifest.hosts(), manifest.image.is_some());
-        manifest.bucket = Some(bucket::bucket(reader, raw, &hosts, has_image)?);
+        manifest.bucket = Some(bucket::bucket(reader, raw, &manifest.hosts(), has_image)?);
     }
     manifest.volume = raw.volume.map(|raw| volume::volume(reader, &raw, &manifest)).transpose()?;
     raw.project.map(|project| manifest.add_project(project)).transpose()?;
-    manifest.check_shared_static()?;
+    manifest.check_static()?;
     manifest.check_service()?;
     manifest.check_backlogs()?;
     Ok(manifest)

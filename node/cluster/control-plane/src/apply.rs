@@ -249,6 +249,7 @@ impl Attempt<'_> {
             | Command::SetDiscoveredQueues { .. }
             | Command::SetVerifier { .. }
             | Command::SetMaintenance { .. }
+            | Command::SetPageResult { .. }
             | Command::SetBlocked { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,

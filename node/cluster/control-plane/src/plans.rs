@@ -109,7 +109,9 @@ pub fn plan(
         Change::Rollback { app, release, accept_data_loss } => {
             apps::rollback(app, *release, *accept_data_loss, state, view)
         }
-        Change::SetEnv { app, .. } => apps::set_env(app, prepared, state, view),
+        Change::SetEnv { app, no_rollback, .. } => {
+            apps::set_env(app, !no_rollback, prepared, state, view)
+        }
         Change::Restart { app } => restart::restart(app, prepared, state, view),
         Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rung_proto::{InstanceId, NodeId, Role};
 
 use crate::decisions::scheduler::processes::Layout;
-use crate::decisions::{databases, formats, instances, placement, runs};
+use crate::decisions::{databases, formats, instances, placement, rollout, runs};
 use crate::queries::links::CutLinks;
 use crate::queries::view::View;
 use crate::state::command::Command;
@@ -50,6 +50,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     commands.extend(runs::changes(&layout, state, view));
     commands.extend(crate::decisions::volumes::change(state, view));
     commands.extend(orphans(state));
+    commands.extend(rollout::page::changes(&layout, state, view));
     commands.extend(crate::plans::previews::removal(state, view));
     commands.truncate(MAX_COMMANDS);
     commands.extend(crate::decisions::scheduler::changes(state, view));

@@ -14,9 +14,6 @@ use crate::health_h2c;
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes of an answer that are read.
 pub(crate) const MAX_ANSWER: usize = 64 * 1024;
-/// What load balancers add to a request that arrived over TLS.
-pub(crate) const HTTPS_HEADERS: [(&str, &str); 2] =
-    [("X-Forwarded-Proto", "https"), ("Forwarded", "proto=https")];
 
 /// Why a check failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +48,8 @@ pub(crate) struct Client<'a> {
     pub address: SocketAddr,
     pub manifest: &'a Manifest,
     pub is_https: bool,
+    /// Whether it poses as a load balancer that forwards a request.
+    pub is_forwarded: bool,
     pub timeout: Duration,
     /// A body that takes longer is cut off, which is no error.
     pub body_timeout: Duration,
@@ -59,12 +58,31 @@ pub(crate) struct Client<'a> {
 impl<'a> Client<'a> {
     pub fn new(address: SocketAddr, manifest: &'a Manifest) -> Self {
         let (is_https, timeout) = (manifest.web.https_only, rung_sched::stretch(TIMEOUT));
-        Self { address, manifest, is_https, timeout, body_timeout: timeout * 2 }
+        Self { address, manifest, is_https, is_forwarded: true, timeout, body_timeout: timeout * 2 }
     }
 
     pub fn host(&self) -> String {
         let is_named = !self.manifest.is_private() && !self.manifest.domain.is_empty();
         if is_named { self.manifest.domain.clone() } else { self.address.to_string() }
+    }
+
+    /// The headers that load balancers add.
+    pub fn proxy_headers(&self) -> Vec<(&'static str, String)> {
+        let (host, scheme) = (self.host(), if self.is_https { "https" } else { "http" });
+        let proto = ("X-Forwarded-Proto", scheme.to_owned());
+        match (self.is_forwarded, self.is_https) {
+            (false, false) => Vec::new(),
+            (false, true) => vec![proto, ("Forwarded", "proto=https".to_owned())],
+            (true, _) => vec![
+                proto,
+                ("X-Forwarded-For", "127.0.0.1".to_owned()),
+                ("Forwarded", format!("for=127.0.0.1;proto={scheme};host=\"{host}\"")),
+                ("X-Forwarded-Host", host),
+                ("X-Request-Id", format!("health-{}", crate::logs::now_ms())),
+                // Visitors cannot forge it, because load balancers drop their `X-Forwarded-*`.
+                ("X-Forwarded-Probe", "1".to_owned()),
+            ],
+        }
     }
 
     async fn limited<T>(
@@ -103,8 +121,8 @@ impl<'a> Client<'a> {
             "GET {path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: rung-health\r\nAccept: */*\r\n",
             self.host()
         );
-        for (name, value) in HTTPS_HEADERS.into_iter().filter(|_| self.is_https) {
-            request.extend([name, ": ", value, "\r\n"]);
+        for (name, value) in self.proxy_headers() {
+            request.extend([name, ": ", value.as_str(), "\r\n"]);
         }
         request += "Connection: close\r\n\r\n";
         let failed = |error| Unhealthy::Broken(path.to_owned(), error);

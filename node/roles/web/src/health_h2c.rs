@@ -5,7 +5,7 @@ use h2::client::SendRequest;
 use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 
-use crate::health::{Client, HTTPS_HEADERS, Response};
+use crate::health::{Client, Response};
 
 const GRPC_PATH: &str = "/grpc.health.v1.Health/Check";
 /// An uncompressed `HealthCheckResponse` with the status SERVING.
@@ -49,7 +49,7 @@ pub(crate) async fn get(
     path: &str,
 ) -> Result<Response, Unhealthy> {
     let mut head = Request::builder().header("user-agent", "rung-health");
-    for (name, value) in HTTPS_HEADERS.into_iter().filter(|_| client.is_https) {
+    for (name, value) in client.proxy_headers() {
         head = head.header(name, value);
     }
     let head = head.uri(format!("http://{}{path}", client.host())).body(())?;

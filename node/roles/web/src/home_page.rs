@@ -5,9 +5,11 @@ pub(crate) mod style_sources;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use rung_api::page::PageResult;
 use rung_bundle::Manifest;
 
-use crate::health::{Client, MAX_ANSWER, Response, header};
+use crate::health::{Client, MAX_ANSWER, Response, Unhealthy, header};
+use crate::health_h2c::Unhealthy::Http2;
 use crate::instance::off_thread;
 
 const MAX_REQUESTS: usize = 5;
@@ -66,6 +68,57 @@ struct Page {
     status: u16,
     response: String,
     is_https: bool,
+    is_loop: bool,
+    /// Set if it redirects to a path that did not respond.
+    silent_target: Option<String>,
+}
+
+/// Requests a path, and follows redirects within the app.
+async fn follow(mut client: Client<'_>, path: &str) -> Result<Page, Unhealthy> {
+    let (host, mut path) = (client.host(), path.to_owned());
+    let (mut response, mut silent_target) = (client.get(&path).await?, None);
+    let target = |response: &Response, path: &str| {
+        local_path(&host, path, response.location.as_ref()?)
+            .filter(|_| error_message(&response.text).is_none())
+    };
+    for _ in 1..MAX_REQUESTS {
+        let Some(next) = target(&response, &path) else { break };
+        client.is_https |= response.location.as_ref().is_some_and(|it| it.starts_with("https:"));
+        let Ok(redirected) = client.get(&next).await else {
+            silent_target = Some(next);
+            break;
+        };
+        (path, response) = (next, redirected);
+    }
+    let (is_loop, is_https) = (target(&response, &path).is_some(), client.is_https);
+    Ok(Page {
+        path,
+        status: response.status,
+        response: response.text,
+        is_https,
+        is_loop,
+        silent_target,
+    })
+}
+
+/// Requests `[release] page`, or else `/`, without its assets and links.
+pub(crate) async fn page_result(client: Client<'_>) -> Result<PageResult, Unhealthy> {
+    let path = client.manifest.checked_page().unwrap_or("/");
+    let page = match Box::pin(follow(client, path)).await {
+        // Some gRPC servers reset a stream that is not a call.
+        Err(Unhealthy::Http2(Http2(error))) if error.is_remote() => return Ok(PageResult::NotHttp),
+        page => page?,
+    };
+    let is_local = !page.is_loop && header(&page.response, "location").is_some_and(is_loopback_url);
+    Ok(match page.status {
+        300..=399 if is_local => PageResult::LocalRedirect,
+        ..=499 if error_message(&page.response).is_some() => PageResult::ErrorMessage,
+        status => PageResult::Status(status),
+    })
+}
+
+fn is_loopback_url(url: &str) -> bool {
+    ["http://localhost", "http://127."].iter().any(|it| url.starts_with(it))
 }
 
 impl Visitor<'_> {
@@ -88,11 +141,6 @@ impl Visitor<'_> {
         assets.first().map_or(Ok(()), |path| Err(HomePageError::NoAssets(path.clone())))
     }
 
-    /// Requests the page without its assets and links. Client errors pass.
-    pub async fn check_status(&self) -> Result<(), HomePageError> {
-        self.open(self.manifest.checked_page().unwrap_or("/")).await.map(drop)
-    }
-
     async fn get(&self, path: &str, is_https: bool) -> Result<Response, HomePageError> {
         let client = Client { is_https, ..Client::new(self.address, self.manifest) };
         client.get(path).await.map_err(|_| HomePageError::NoResponse(path.to_owned()))
@@ -107,9 +155,7 @@ impl Visitor<'_> {
             return Ok(());
         }
         let body = page.response.split_once("\r\n\r\n").unwrap_or_default().1;
-        let location = header(&page.response, "location").unwrap_or_default();
-        let is_local =
-            ["http://localhost", "http://127."].iter().any(|it| location.starts_with(it));
+        let is_local = header(&page.response, "location").is_some_and(is_loopback_url);
         match page.status {
             // The last chunk of a chunked body is "0".
             200 if matches!(body.trim(), "" | "0") => return Err(HomePageError::Empty(page.path)),
@@ -122,24 +168,19 @@ impl Visitor<'_> {
         if follows_links { self.check_links(&page).await } else { Ok(()) }
     }
 
-    /// Follows redirects within the app. A loop is no error, because this client stores no cookies.
+    /// A redirect loop is no error, because this client stores no cookies.
     async fn open(&self, path: &str) -> Result<Option<Page>, HomePageError> {
-        let client = Client::new(self.address, self.manifest);
-        let (host, mut path, mut is_https) = (client.host(), path.to_owned(), client.is_https);
-        for _ in 0..MAX_REQUESTS {
-            let Response { status, location, text: response } = self.get(&path, is_https).await?;
-            if status >= 500 {
-                return Err(HomePageError::Status(path, status));
-            } else if let Some(text) = error_message(&response) {
-                return Err(HomePageError::Message(path, text));
-            }
-            let Some(next) = location.as_ref().and_then(|it| local_path(&host, &path, it)) else {
-                return Ok(Some(Page { path, status, response, is_https }));
-            };
-            is_https |= location.is_some_and(|it| it.starts_with("https:"));
-            path = next;
+        let page = follow(Client::new(self.address, self.manifest), path).await;
+        let page = page.map_err(|_| HomePageError::NoResponse(path.to_owned()))?;
+        if let Some(target) = page.silent_target {
+            Err(HomePageError::NoResponse(target))
+        } else if page.status >= 500 {
+            Err(HomePageError::Status(page.path, page.status))
+        } else if let Some(text) = error_message(&page.response) {
+            Err(HomePageError::Message(page.path, text))
+        } else {
+            Ok(Some(page).filter(|it| !it.is_loop))
         }
-        Ok(None)
     }
 
     /// Many working pages have a dead link, so one style sheet is enough, or else one script.
@@ -205,7 +246,8 @@ impl Visitor<'_> {
         }
         let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
         let index = if path.ends_with('/') { "index.html" } else { "" };
-        let (file, layers) = (format!("{}/{name}{index}", files.dir), self.layers.to_vec());
+        let dir = files.dir.trim_start_matches('/');
+        let (file, layers) = (format!("{dir}/{name}{index}"), self.layers.to_vec());
         let has =
             move |layer: &PathBuf| match (layer.canonicalize(), layer.join(&file).canonicalize()) {
                 (Ok(layer), Ok(file)) => file.starts_with(layer),

@@ -390,6 +390,7 @@ impl Instance {
             is_crash_looping: self.lifecycle.is_crash_looping(),
             since_ms,
             problem: self.resources.with_warnings(problem),
+            page: self.health.page(),
             usage: self.resources.usage(),
             average_usage: self.resources.average_usage(),
             ..self.spec.status(state)

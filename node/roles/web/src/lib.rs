@@ -58,7 +58,7 @@ pub use directories::{MountedDirectory, ServeDirectory};
 pub use instance::{BuildContext, InstanceSpec, RunSpec, ServiceSpec};
 pub use lifecycle::Policy;
 pub use logs::{AppLog, Follow, Followed, LogLine};
-pub use predecessors::PredecessorCheck;
+pub use predecessors::{Predecessors, StartContext};
 pub use role::{Metrics, WebError, WebRole, make_room};
 pub use rung_isolation::{EXEC_ARGUMENT, procfs};
 pub use users::UserPolicy;

@@ -96,7 +96,7 @@ pub(crate) struct Shared {
     pub sessions: SessionFile,
     pub isolator: Isolator,
     pub peers: OnceLock<crate::container::FindPeers>,
-    pub predecessors: OnceLock<crate::predecessors::FindPredecessors>,
+    pub start_context: OnceLock<crate::predecessors::FindContext>,
     pub directories: Directories,
     pub volumes: crate::volume::Barriers,
     /// How apps see their folders.
@@ -242,7 +242,7 @@ impl WebRole {
             sessions,
             isolator: isolator.map_err(web_error("cannot start processes for", &dir))?,
             peers: OnceLock::new(),
-            predecessors: OnceLock::new(),
+            start_context: OnceLock::new(),
             means,
             counters: Counters::default(),
             captures: TaskSet::new(),

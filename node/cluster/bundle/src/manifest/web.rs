@@ -47,9 +47,11 @@ pub struct Web {
     /// How many of them the cluster runs.
     pub instances: Instances,
     /// A path that answers 2xx or 3xx when the instance may take requests.
-    /// Without it, accepting a TCP connection is enough.
     #[serde(default)]
     pub health: Option<String>,
+    /// Set by `health = "tcp"`: an open port is enough. Since format 21.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub port_check: bool,
     /// Whether an instance may listen on other addresses than `$HOST`.
     #[serde(default)]
     pub allow_public_listen: bool,
@@ -121,6 +123,7 @@ impl Web {
             command: String::new(),
             instances: Instances::fixed(0),
             health: None,
+            port_check: false,
             allow_public_listen: false,
             test: None,
             drain_timeout_ms: 0,
@@ -262,9 +265,10 @@ pub(super) fn web(
         }
         port => Ok(*port),
     });
+    let port_check = raw.health.as_ref().is_some_and(|it| it.get_ref() == "tcp");
     let health = reader.optional(&raw.health, |text| match proxy::grpc_service(text) {
-        Some(_) => Ok(None),
-        None => health_path(text).map(Some),
+        None if !port_check => health_path(text).map(Some),
+        _ => Ok(None),
     });
     let default_instances = Instances::fixed(u32::from(!is_static_site));
     let service = services::service(reader, &raw)?;
@@ -274,6 +278,7 @@ pub(super) fn web(
         service,
         command: reader.optional(&raw.command, command)?.unwrap_or_default(),
         health: health?.flatten(),
+        port_check,
         test: reader.optional(&raw.test, command)?,
         instances: reader.optional(&raw.instances, instances_of)?.unwrap_or(default_instances),
         allow_public_listen: raw.allow_public_listen,

@@ -127,6 +127,9 @@ impl Attempt<'_> {
                 self.event("maintenance", format!("{app}: {message}"), None, Some(app.clone()));
                 Ok(())
             }
+            Command::SetPageResult { app, result } => {
+                self.app(app).map(|app| self.put_app(AppRecord { page: Some(*result), ..app }))
+            }
             Command::SetBlocked { app, networks, on } => {
                 let mut record = self.app(app)?;
                 match on {

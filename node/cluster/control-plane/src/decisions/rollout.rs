@@ -7,8 +7,10 @@
 //! alike. Client errors and slowness are compared with the minutes before the deploy, and only warn.
 //!
 //! An app that replaces its instances has no standby, so its failures only cause a warning too.
+//! Neither has a change of variables: its errors may be intended, as after a key was revoked.
 
 mod comparison;
+pub mod page;
 
 use std::collections::BTreeSet;
 
@@ -39,6 +41,9 @@ const MIN_WATCH_MS: u64 = 5_500;
 /// An app has traffic if it had this many requests within [`MAX_WATCH_MS`], and one recently.
 const MIN_REQUESTS: usize = 10;
 const IDLE_MS: u64 = 5_000;
+/// A change of variables waits this long for requests, if the app has so many per [`IDLE_MS`].
+const ENV_WATCH_MS: u64 = 3_000;
+const ENV_REQUESTS: usize = 25;
 /// The period before the deploy with which a release is compared.
 const BASELINE_MS: u64 = 300_000;
 const SHOWN_ROUTES: usize = 5;
@@ -69,13 +74,11 @@ pub(crate) fn add_steps(
         let place = dc.as_ref().map(|dc| format!(" in {dc}")).unwrap_or_default();
         let watch = Watch { app: app.name.clone(), release, previous, dc, previous_env };
         let name = format!("watch {} on live traffic{place}", watch.names()[0]);
-        StepRecord::new(
-            name,
-            Work::Watch(Box::new(watch)),
-            start_ms.max(MAX_WATCH_MS).saturating_add(GRACE_MS),
-        )
+        let wait_ms = previous_env.map_or(start_ms.max(MAX_WATCH_MS), |_| ENV_WATCH_MS);
+        StepRecord::new(name, Work::Watch(Box::new(watch)), wait_ms.saturating_add(GRACE_MS))
     };
-    if !manifest.strategy(None).is_rolling()
+    if previous_env.is_some()
+        || !manifest.strategy(None).is_rolling()
         || is_exclusive(app, None, state.processes_of(&app.name, None))
     {
         return steps.push(step(None));
@@ -108,15 +111,6 @@ fn standby_watches<'a>(
 pub fn standby<'a>(app: &'a AppRecord, state: &'a State) -> Option<(OperationId, &'a Watch)> {
     let (operation, _, watch) = standby_watches(&app.name, state).find(|it| !it.0.undoing)?;
     (watch.previous_env.is_some() || !app.targets.is_empty()).then_some((operation.id, watch))
-}
-
-/// The running web instances that this one replaces in a watched change of variables.
-pub fn predecessors(id: InstanceId, state: &State) -> Option<Vec<&InstanceRecord>> {
-    let new = state.instances.get(&id).filter(|it| it.process.is_none())?;
-    let (_, watch) = standby(state.apps.get(&new.app)?, state)?;
-    let old = state.processes_of(&new.app, None);
-    (watch.previous_env.is_some() && watch.is_new(new))
-        .then(|| old.filter(|it| watch.is_old(it) && !it.drain).collect())
 }
 
 /// The release whose pages visitors get: one that is being watched, or else the current one.
@@ -232,6 +226,13 @@ impl Watching<'_> {
         let nodes = BTreeSet::from_iter(new.iter().map(|instance| instance.node));
         let comparison = Comparison::of(Vec::from_iter(before.chain(during)).iter(), nodes.len());
         let watched_ms = view.now_ms.saturating_sub(self.step.reached_ms);
+        if self.watch.previous_env.is_some() {
+            return match comparison.regressions[..] {
+                _ if watched_ms < ENV_WATCH_MS => Verdict::Undecided,
+                [] => done(comparison.total.to_string()),
+                _ => Verdict::Update(self.warn(&comparison)),
+            };
+        }
         let may_pass = watched_ms >= MIN_WATCH_MS;
         // Without standby there is nothing to wait for, and the operator should know at once.
         let is_failing = self.watch.dc.is_none() && may_pass && !comparison.regressions.is_empty();
@@ -255,7 +256,7 @@ impl Watching<'_> {
         };
         let message = format!("{app} {release} does worse than {previous}: {routes}");
         let next = match &comparison.broken_by_rollback[..] {
-            _ if previous_env.is_some() => "to undo it, set the previous values".to_owned(),
+            _ if previous_env.is_some() => page::undo_variables(app),
             [] => format!("`ctl rollback {app}` returns to {previous}"),
             routes => format!(
                 "it was not rolled back, because {previous} now fails {}; deploy a fix",
@@ -276,8 +277,7 @@ impl Watching<'_> {
         log: &str,
         state: &State,
     ) -> StepUpdate {
-        let (Watch { app, previous_env, .. }, [release, previous]) =
-            (self.watch, self.watch.names());
+        let (app, [release, previous]) = (&self.watch.app, self.watch.names());
         let what = format!("{app} {release} fails more requests than {previous}");
         let Comparison { new, old, .. } = comparison;
         let mut why = format!(
@@ -285,9 +285,7 @@ impl Watching<'_> {
              failing routes: {routes}"
         );
         let record = state.apps.get(app).and_then(|app| app.releases.get(&self.watch.release));
-        if previous_env.is_none()
-            && record.is_some_and(|it| it.manifest.release_command().is_some())
-        {
+        if record.is_some_and(|it| it.manifest.release_command().is_some()) {
             why.push_str(
                 "\nthe release command has run, and the rollback does not undo its migrations",
             );
@@ -330,6 +328,7 @@ impl Watching<'_> {
         );
         let count = |max_ms: u64| ages.iter().filter(|age| **age <= max_ms).count();
         match self.step.reached {
+            0 if self.watch.previous_env.is_some() => count(IDLE_MS) >= ENV_REQUESTS,
             0 => count(IDLE_MS) > 0 && count(MAX_WATCH_MS) >= MIN_REQUESTS,
             _ => count(IDLE_MS + MIN_WATCH_MS) > 0,
         }

@@ -191,6 +191,7 @@ pub(super) fn rollback(
 
 pub(super) fn set_env(
     name: &str,
+    may_roll_back: bool,
     prepared: Prepared,
     state: &State,
     view: &View,
@@ -228,9 +229,12 @@ pub(super) fn set_env(
         steps: roll_out(name, None, ("", Order::Forth), drain_ms(app), state),
         compensation: Vec::new(),
     };
+    if let Some(current) = app.current.zip(app.current_manifest()) {
+        crate::decisions::rollout::add_steps(&mut operation.steps, app, current, state);
+    }
     let save = Command::SaveEnv { app: name.to_owned() };
     // During an upgrade, variables can still be changed, but without a rollback.
-    if state.format >= save.format() {
+    if may_roll_back && state.format >= save.format() {
         let step = |what: &str, command| StepRecord::new(what, Work::Apply(vec![command]), STEP_MS);
         let discard = Command::DiscardSavedEnv { app: name.to_owned() };
         let restore = Command::RestoreEnv { app: name.to_owned() };
@@ -238,9 +242,6 @@ pub(super) fn set_env(
         operation.steps.push(step("discard the previous variables", discard));
         operation.compensation = roll_out(name, None, ("", Order::Back), drain_ms(app), state);
         operation.compensation.insert(0, step("restore the previous variables", restore));
-    }
-    if let Some(current) = app.current.zip(app.current_manifest()) {
-        crate::decisions::rollout::add_steps(&mut operation.steps, app, current, state);
     }
     if needs_build {
         operation.set_effect(Effect::OutdatesBuild, state.format);

@@ -26,7 +26,7 @@ pub(super) fn restart(
         return Ok(None);
     }
     refuse_without_hosts(manifest, state, view)?;
-    let Some(mut operation) = set_env(name, prepared, state, view)? else { return Ok(None) };
+    let Some(mut operation) = set_env(name, true, prepared, state, view)? else { return Ok(None) };
     operation.steps.retain(|step| !matches!(step.work, Work::Watch(_)));
     for step in &mut operation.steps {
         // The variables stay the same.

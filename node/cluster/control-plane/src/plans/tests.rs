@@ -472,7 +472,8 @@ fn a_plan_states_its_result() {
 #[test]
 fn public_variables_outdate_a_build_in_every_format_but_a_restart_does_not() {
     let app = || "notes".to_owned();
-    let set = Change::SetEnv { app: app(), set: BTreeMap::new(), unset: Vec::new() };
+    let set =
+        Change::SetEnv { app: app(), set: BTreeMap::new(), unset: Vec::new(), no_rollback: false };
     let restart = Change::Restart { app: app() };
     for (format, change, is_outdated) in [(17, &set, true), (18, &set, true), (18, &restart, false)]
     {

@@ -149,10 +149,14 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             Some(update(StepState::Done, rollout::UNWATCHED.to_owned()))
         }
         Progress::Reached => {
-            let note = operation.upgrade_job().and_then(|(id, _)| id.note(view));
+            let note = match &step.work {
+                Work::Converged { app, .. } => rollout::page::warning(operation, app, state, view),
+                _ => operation.upgrade_job().and_then(|(id, _)| id.note(view)),
+            };
             Some(update(StepState::Done, note.unwrap_or_default()))
         }
-        Progress::Failed(failure) => {
+        Progress::Failed(mut failure) => {
+            failure.next += rollout::page::failure_advice(operation);
             let note = failure.what.clone();
             Some(StepUpdate { failure: Some(failure), ..update(StepState::Failed, note) })
         }

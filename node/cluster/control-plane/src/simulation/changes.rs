@@ -48,7 +48,7 @@ generators! { any;
     1 RunCron { app: any.app(), name: "report".into() }
     8 CancelOperation { id: any.operation() }
     3 Rollback { app: any.app(), release: None, accept_data_loss: false }
-    1 SetEnv { app: any.app(), set: BTreeMap::new(), unset: Vec::new() }
+    1 SetEnv { app: any.app(), set: BTreeMap::new(), unset: Vec::new(), no_rollback: false }
     1 Restart { app: any.app() }
     2 RemoveApp { app: any.app() }
     1 RemoveAppAndData { app: any.app(), backup: None }

@@ -41,7 +41,12 @@ pub fn plain(change: Change) -> Asked {
 
 pub fn set_env(app: &str) -> Asked {
     let sealed = ClusterKey::from_bytes([1; 32]).seal("env/notes", b"x");
-    let change = Change::SetEnv { app: app.to_owned(), set: BTreeMap::new(), unset: Vec::new() };
+    let change = Change::SetEnv {
+        app: app.to_owned(),
+        set: BTreeMap::new(),
+        unset: Vec::new(),
+        no_rollback: false,
+    };
     (change, Prepared { env: Some((sealed, vec!["A".to_owned()])), ..Prepared::default() })
 }
 

@@ -164,6 +164,9 @@ pub struct AppRecord {
     pub home: Option<String>,
     #[serde(default, skip_serializing_if = "super::regions::Relocation::is_default")]
     pub relocation: super::regions::Relocation,
+    /// What its web instances last returned for its page. Since format 21.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub page: Option<rung_api::page::PageResult>,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.

@@ -275,6 +275,11 @@ pub enum Command {
         app: String,
         on: bool,
     },
+    /// Records what the app's web instances return for its page.
+    SetPageResult {
+        app: String,
+        result: rung_api::page::PageResult,
+    },
     /// Blocks or unblocks client networks.
     SetBlocked {
         app: String,

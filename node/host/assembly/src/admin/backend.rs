@@ -106,6 +106,7 @@ fn required_format(change: &Change) -> Option<(&'static str, u32)> {
         Change::SetBlocked { .. } => {
             Some(("blocking addresses", rung_control_plane::state::formats::BLOCK_FORMAT))
         }
+        Change::SetEnv { no_rollback: true, .. } => Some(("--no-rollback", rung_api::page::FORMAT)),
         Change::RemoveVolume { .. } => Some(("removing a volume", 18)),
         _ => None,
     }

@@ -39,7 +39,7 @@ pub mod service {
     pub const DATABASE_TOP: u16 = 9;
     /// Closes a database session.
     pub const DATABASE_TERMINATE: u16 = 47;
-    /// Whether an instance serves its page without a server error.
+    /// What an instance returns for its app's page.
     pub const INSTANCE_PAGE: u16 = 48;
     /// What tails of former generations a node has.
     pub const TAILS: u16 = 10;

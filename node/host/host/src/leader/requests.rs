@@ -267,7 +267,7 @@ impl LeaderRequests {
         match change {
             Change::Deploy { bundle } => self.prepare_deploy(*bundle, &BTreeMap::new()).await,
             Change::DeployWithEnv { bundle, set } => self.prepare_deploy(*bundle, set).await,
-            Change::SetEnv { app, set, unset } => {
+            Change::SetEnv { app, set, unset, .. } => {
                 Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
             Change::Restart { app } => self.prepare_restart(app),

@@ -1,14 +1,19 @@
-//! Lets an instance with new variables check the instances that it replaces, on any node.
+//! Describes the rest of its app to a starting instance, and requests pages on any node.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use rung_control_plane::decisions::rollout;
+use rung_api::page::{FORMAT, PageResult};
+use rung_control_plane::State;
+use rung_control_plane::decisions::instances::is_judged;
+use rung_control_plane::decisions::rollout::page::{self, Consequence};
+use rung_control_plane::state::InstanceRecord;
 use rung_host::cluster::protocol::service;
 use rung_proto::{Failure, InstanceId, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};
+use rung_web::{Predecessors, StartContext};
 
 use crate::WebRole;
 
@@ -16,38 +21,78 @@ const MAX_COMPARED: usize = 2;
 
 pub fn serve(role: &Arc<WebRole>) -> Result<(), Failure> {
     let weak = Arc::downgrade(role);
-    role.web.connect_predecessors(move |id| {
-        let role = weak.upgrade()?;
-        let state = role.host.control.state();
-        let (old, view) = (rollout::predecessors(id, &state)?, role.host.view());
-        let healthy = old.into_iter().filter(|it| view.is_healthy(it.node, it.id));
-        let checks =
-            healthy.take(MAX_COMPARED).map(|it| serves_page(Arc::clone(&role), it.node, it.id));
-        Some(join_all(checks).map(|results| results.contains(&Some(true))).boxed())
-    });
+    role.web.connect_predecessors(move |id, was_healthy| context(weak.upgrade()?, id, was_healthy));
     let here = Arc::clone(role);
     let handler = rung_runtime::service(move |call: IncomingCall| {
-        let (role, node) = (Arc::clone(&here), here.host.id);
+        let role = Arc::clone(&here);
         async move {
             let result = match encoding::decode(&call.body) {
-                Ok(id) => serves_page(role, node, id).await,
+                Ok(id) => request_page(&role, role.host.id, id).await,
                 Err(_) => None,
             };
-            Ok(Bytes::from(encoding::encode(&result)))
+            Ok(Bytes::from(match role.host.control.state().format >= FORMAT {
+                true => encoding::encode(&result),
+                false => encoding::encode(&result.map(is_served)),
+            }))
         }
     });
     role.host.serve_calls(service::INSTANCE_PAGE, "instance-page", handler)
 }
 
+fn context(role: Arc<WebRole>, id: InstanceId, was_healthy: bool) -> Option<StartContext> {
+    let state = role.host.control.state();
+    let instance = state.instances.get(&id)?;
+    let is_new = !was_healthy && is_judged(instance, &state);
+    Some(StartContext {
+        stored_page: state.apps.get(&instance.app)?.page.filter(|_| instance.process.is_none()),
+        is_urgent: !is_new && healthy_peers(&role, instance, &state).is_empty(),
+        predecessors: page::consequence(instance, &state).filter(|_| is_new).map(|it| {
+            Predecessors {
+                page: old_page(role, id).boxed(),
+                may_reject: it == Consequence::RollBack,
+            }
+        }),
+    })
+}
+
+fn healthy_peers<'a>(
+    role: &WebRole,
+    of: &'a InstanceRecord,
+    state: &'a State,
+) -> Vec<&'a InstanceRecord> {
+    let (view, all) = (role.host.view(), state.processes_of(&of.app, of.process.as_deref()));
+    all.filter(|it| it.id != of.id && !it.drain && view.is_healthy(it.node, it.id)).collect()
+}
+
+/// The best result among the instances that this one replaces.
+async fn old_page(role: Arc<WebRole>, id: InstanceId) -> Option<PageResult> {
+    let state = role.host.control.state();
+    let new = state.instances.get(&id)?;
+    let mut old = healthy_peers(&role, new, &state);
+    old.retain(|it| (it.release, it.env_version) != (new.release, new.env_version));
+    let requests =
+        Vec::from_iter(old.iter().take(MAX_COMPARED).map(|it| request_page(&role, it.node, it.id)));
+    join_all(requests).await.into_iter().flatten().max_by_key(|it| is_served(*it))
+}
+
+/// The only detail that nodes exchange before [`FORMAT`].
+fn is_served(result: PageResult) -> bool {
+    matches!(result, PageResult::Status(..=499) | PageResult::LocalRedirect)
+}
+
 /// `None` if the instance or its node is gone.
-async fn serves_page(role: Arc<WebRole>, node: NodeId, id: InstanceId) -> Option<bool> {
+async fn request_page(role: &WebRole, node: NodeId, id: InstanceId) -> Option<PageResult> {
     if node != role.host.id {
         let (body, timeout) = (Bytes::from(encoding::encode(&id)), rung_web::health::TIMEOUT * 2);
         let call = role.host.mesh.call(node, Lane::Calls, service::INSTANCE_PAGE, body, timeout);
-        return encoding::decode(&call.await.ok()?).ok()?;
+        let response = call.await.ok()?;
+        return match encoding::decode(&response) {
+            Ok(Some(true)) => Some(PageResult::Status(200)),
+            _ => encoding::decode(&response).ok()?,
+        };
     }
     let state = role.host.control.state();
     let instance = state.instances.get(&id)?;
     let release = state.apps.get(&instance.app)?.releases.get(&instance.release)?;
-    Some(role.web.serves_page(id, &release.manifest).await)
+    role.web.page_result(id, &release.manifest).await
 }

@@ -75,7 +75,8 @@ fn route(root: &Path, request: &Request) -> Result<Route, StatusCode> {
     let mut query = request.head.uri.query().unwrap_or_default().to_owned();
     // A rule against bots or foreign addresses must not stop the instance.
     let is_health_check = request.header("user-agent") == "rung-health"
-        && request.header("x-forwarded-for").is_empty();
+        && (request.header("x-forwarded-for").is_empty()
+            || request.header("x-forwarded-probe") == "1");
     let mut is_final = false;
     for pass in 0..MAX_REWRITES {
         let traverses = path.split(|byte| *byte == b'/').any(|segment| segment == b"..");

@@ -88,6 +88,13 @@ impl Instance {
         let is_serving = self.lifecycle.state() == InstanceState::Healthy;
         let is_due = self.checks.is_multiple_of(INSPECT_EVERY);
         self.checks = self.checks.wrapping_add(1);
+        let find =
+            self.shared.start_context.get().filter(|_| !is_serving && self.spec.takes_requests());
+        let mut context = find
+            .and_then(|find| find(self.spec.id, self.lifecycle.was_healthy()))
+            .unwrap_or_default();
+        // The request may have caused the crash, and a mere warning must not fail a deploy.
+        context.predecessors.take_if(|it| !it.may_reject && self.lifecycle.restarts() > 0);
         let check = Check {
             spec: Arc::clone(&self.spec),
             family: Arc::clone(&self.running.as_ref()?.family),
@@ -96,12 +103,7 @@ impl Instance {
             gate: Arc::clone(&self.gate),
             home_page: (self.spec.checks_home_page && self.lifecycle.fails_fast())
                 .then(|| self.layer_dirs.clone()),
-            predecessors: self
-                .shared
-                .predecessors
-                .get()
-                .filter(|_| !is_serving)
-                .and_then(|find| find(self.spec.id)),
+            context,
             listeners: Arc::clone(&self.listeners),
             inspect: !is_serving || self.has_forbidden_listener || is_due,
             private_dir: self.shared.private_dir(self.spec.id),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rung_api::page::PageResult;
 use rung_bundle::Manifest;
 use rung_isolation::{Container, HookError};
 use tokio::process::Child;
@@ -14,12 +15,12 @@ use super::resources::LimitEvents;
 use super::{InstanceSpec, off_thread};
 use crate::family::Family;
 use crate::gate::Gate;
-use crate::health::{TIMEOUT, Unhealthy};
-use crate::health_check::{HealthCheck, HealthError};
+use crate::health::{Client, Unhealthy};
+use crate::health_check::{HealthCheck, HealthError, MIN_TIMEOUT};
 use crate::home_page::{HomePageError, Visitor};
 use crate::lifecycle::Event;
 use crate::procfs::ListenerError;
-use crate::{PredecessorCheck, disk, procfs};
+use crate::{StartContext, disk, procfs};
 
 /// How long load balancers wait for a response head by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,11 +30,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) enum CheckError {
     #[error(transparent)]
     Health(HealthError),
-    #[error(
-        "{0} with the new variables, but not with the previous ones; if that is intended, \
-         deploy with auto_rollback = false under [web]"
-    )]
-    Variables(HomePageError),
     #[error("{0}")]
     Listener(ListenerError),
     #[error("{0}; fix the app, or {1}")]
@@ -75,7 +71,7 @@ impl CheckError {
                 Event::WrongAddress(self.to_string())
             }
             // The other statuses may come from an app that is still starting.
-            Self::Variables(HomePageError::Status(_, 500) | HomePageError::Message(..)) => {
+            Self::Health(HealthError::Variables { status: 500, .. }) => {
                 Event::WrongAddress(self.to_string())
             }
             Self::Health(HealthError::Unhealthy(Unhealthy::Status { status: 500, .. })) => {
@@ -96,8 +92,8 @@ pub(super) struct Check {
     pub gate: Arc<Gate>,
     /// The release's layers, if the home page is requested too.
     pub home_page: Option<Vec<PathBuf>>,
-    /// Set while it starts with new variables.
-    pub predecessors: Option<PredecessorCheck>,
+    /// Empty while it serves.
+    pub context: StartContext,
     /// Whether to inspect its listeners and its disk usage too.
     pub inspect: bool,
     pub listeners: Arc<Listeners>,
@@ -107,7 +103,7 @@ pub(super) struct Check {
 }
 
 impl Check {
-    pub async fn run(self, health: &mut HealthCheck) -> Result<(), CheckError> {
+    pub async fn run(self, check: &mut HealthCheck) -> Result<(), CheckError> {
         let Self { spec, family, listeners, private_dir, copied_layers, .. } = self;
         if self.inspect {
             let private_dir = private_dir.clone();
@@ -133,7 +129,12 @@ impl Check {
         let (before, timeout) =
             (self.gate.activity(), web.idle_timeout().unwrap_or(REQUEST_TIMEOUT));
         let is_busy = || self.gate.is_busy(before, timeout, Instant::now());
-        let health = match health.run(address, &spec.manifest).await.map_err(CheckError::Health) {
+        let StartContext { stored_page, is_urgent, predecessors } = self.context;
+        let health = match check
+            .run(address, &spec.manifest, stored_page, is_urgent)
+            .await
+            .map_err(CheckError::Health)
+        {
             // The check waited behind requests, so the instance is busy, not hung.
             Err(error) if error.is_timeout() && is_busy() => Ok(()),
             health => health,
@@ -141,10 +142,17 @@ impl Check {
         if health.is_ok()
             && let Some(layers) = &self.home_page
         {
-            check_home_page(address, &spec, layers).await?;
+            let was_always_silent = check.page().is_some_and(|it| {
+                it.result == PageResult::Silent
+                    && (spec.is_first_release || it.before == Some(it.result))
+            });
+            check_home_page(address, &spec, layers, was_always_silent).await?;
+            // The app may have finished loading meanwhile.
+            check.retry_silent_page(Client::new(address, &spec.manifest), MIN_TIMEOUT).await;
         }
-        if let Some(predecessors) = self.predecessors.filter(|_| health.is_ok()) {
-            compare(address, &spec.manifest, predecessors).await?;
+        if let Some(predecessors) = predecessors.filter(|_| health.is_ok()) {
+            let comparison = check.compare(address, &spec.manifest, stored_page, predecessors);
+            Box::pin(comparison).await.map_err(CheckError::Health)?;
         }
         match health {
             _ if is_container => health,
@@ -180,31 +188,15 @@ fn check_container(
     }
 }
 
-/// A server error that the replaced instances share is not caused by the new variables.
-async fn compare(
-    address: SocketAddr,
-    manifest: &Manifest,
-    predecessors: PredecessorCheck,
-) -> Result<(), CheckError> {
-    let visitor = Visitor { address, manifest, layers: &[] };
-    // A page that hangs must not use up the time for the start.
-    let (limit, started) = (manifest.web.start_timeout() / 8, Instant::now());
-    let Ok(Err(error)) = tokio::time::timeout(limit, Box::pin(visitor.check_status())).await else {
-        return Ok(());
-    };
-    let is_slow = matches!(error, HomePageError::NoResponse(_)) && started.elapsed() >= TIMEOUT;
-    let is_new = !is_slow && predecessors.await;
-    if is_new { Err(CheckError::Variables(error)) } else { Ok(()) }
-}
-
 async fn check_home_page(
     address: SocketAddr,
     spec: &InstanceSpec,
     layers: &[PathBuf],
+    is_silent: bool,
 ) -> Result<(), CheckError> {
     let manifest: &Manifest = &spec.manifest;
     let is_named = manifest.checked_page().is_some();
-    if manifest.web.health.is_some() && !is_named
+    if (manifest.web.health.is_some() || manifest.web.port_check || is_silent) && !is_named
         || manifest.web.is_h2c()
         || manifest.domain.is_empty()
     {

@@ -103,7 +103,7 @@ impl InstanceSpec {
     pub(crate) fn health_rules(&self) -> Rules {
         match &self.service {
             _ if self.has_legacy_check => Rules::Legacy,
-            Some(_) => Rules::MayBeSilent,
+            Some(_) => Rules::AnyProtocol,
             None => Rules::Strict,
         }
     }

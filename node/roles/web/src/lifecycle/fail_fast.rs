@@ -7,6 +7,10 @@ use super::{Action, Lifecycle, Millis, Phase, Then, millis};
 const MAX_CRASHES: u32 = 2;
 
 impl Lifecycle {
+    pub(crate) fn was_healthy(&self) -> bool {
+        self.was_healthy
+    }
+
     pub(crate) fn fails_fast(&self) -> bool {
         self.policy.fail_fast && !self.was_healthy
     }

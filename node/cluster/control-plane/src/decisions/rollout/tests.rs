@@ -1,3 +1,4 @@
+use rung_api::page::{PageReport, PageResult};
 use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_api::{Change, LoggedRequest, OperationState};
 
@@ -7,19 +8,22 @@ use crate::plans::{Prepared, plan};
 use crate::reconcile::{Action, reconcile};
 use crate::samples::{Applies, cluster, ids, proposal, release, view};
 use crate::state::ReleaseRecord;
+use crate::state::sealed::ClusterKey;
 
 /// One node, on which every instance is healthy as soon as it is placed.
 struct World {
     machine: Machine,
     view: View,
     requests: Vec<LogMatch>,
+    /// What every instance reports.
+    page: Option<PageReport>,
 }
 
 impl World {
     fn with(first: ReleaseRecord) -> Self {
         let machine = cluster(&["east"]);
         let view = View { voters: ids(&[1]), ..view(&machine.state) };
-        let mut world = Self { view, machine, requests: Vec::new() };
+        let mut world = Self { view, machine, requests: Vec::new(), page: None };
         world.deploy(first);
         world
     }
@@ -32,7 +36,20 @@ impl World {
     fn deploy(&mut self, release: ReleaseRecord) {
         let change = Change::Deploy { bundle: release.digest };
         let prepared = Prepared { release: Some(release), ..Prepared::default() };
-        let operation = plan(&change, prepared, &self.machine.state, &self.view).unwrap().unwrap();
+        self.start(&change, prepared);
+    }
+
+    fn set_env(&mut self, no_rollback: bool) {
+        let (app, set, unset) = ("shop".to_owned(), [].into(), Vec::new());
+        let env = Some((ClusterKey::from_bytes([1; 32]).seal("env/shop", b"x"), Vec::new()));
+        self.start(
+            &Change::SetEnv { app, set, unset, no_rollback },
+            Prepared { env, ..Prepared::default() },
+        );
+    }
+
+    fn start(&mut self, change: &Change, prepared: Prepared) {
+        let operation = plan(change, prepared, &self.machine.state, &self.view).unwrap().unwrap();
         self.commit(Command::StartOperation(Box::new(operation)));
         self.settle();
     }
@@ -42,8 +59,9 @@ impl World {
             let state = &self.machine.state;
             for soft in self.view.soft.values_mut() {
                 let running = state.instances.values().filter(|it| !it.drain);
-                let status = |it: &InstanceRecord| {
-                    InstanceStatus::new(it.id, &it.app, it.release, InstanceState::Healthy)
+                let status = |it: &InstanceRecord| InstanceStatus {
+                    page: self.page,
+                    ..InstanceStatus::new(it.id, &it.app, it.release, InstanceState::Healthy)
                 };
                 (soft.instances, soft.applied_index) = (running.map(status).collect(), state.index);
             }
@@ -208,4 +226,55 @@ fn neither_a_rollback_nor_an_app_that_opts_out_is_watched() {
     world.machine.done(Command::StartOperation(Box::new(rollback.unwrap().unwrap())));
     world.settle();
     assert_eq!(world.releases(), [1]);
+}
+
+fn warnings(operation: &OperationRecord) -> String {
+    assert_eq!(operation.state, OperationState::Done);
+    operation
+        .steps
+        .iter()
+        .map(|it| it.note.as_str())
+        .filter(|it| it.starts_with("warning"))
+        .collect()
+}
+
+#[test]
+fn variables_wait_only_for_busy_traffic_and_its_errors_only_warn() {
+    let mut world = World::with(release("shop", 1, 1));
+    world.serve(1, ENV_REQUESTS - 1, 200, false);
+    world.set_env(false);
+    assert_eq!(warnings(&world.judge()), "");
+
+    world.serve(1, 50, 200, false);
+    world.set_env(false);
+    assert_eq!(world.judge().state, OperationState::Running);
+    assert_eq!(world.releases(), [1], "no instance still has the previous values");
+    world.serve(1, 20, 500, false);
+    world.view.now_ms += ENV_WATCH_MS;
+    assert!(warnings(&world.judge()).contains("`ctl env set shop`"));
+}
+
+#[test]
+fn a_worse_page_is_stored_and_warns_with_the_way_back() {
+    let mut world = World::with(release("shop", 1, 1));
+    let result = PageResult::Status(400);
+    world.page = Some(PageReport { result, before: Some(PageResult::Status(200)) });
+    world.deploy(release("shop", 2, 1));
+    let problem = "warning: GET / on shop gets status 400 instead of status 200";
+    assert_eq!(
+        warnings(&world.judge()),
+        format!("{problem}; `ctl rollback shop` returns to release 1")
+    );
+    assert_eq!(world.machine.state.apps["shop"].page, Some(result));
+    for (no_rollback, expected) in
+        [(false, page::Consequence::RollBack), (true, page::Consequence::Warn)]
+    {
+        world.set_env(no_rollback);
+        let state = &world.machine.state;
+        assert_eq!(
+            page::consequence(state.instances.values().next().unwrap(), state),
+            Some(expected)
+        );
+        assert!(warnings(&world.judge()).starts_with(&format!("{problem}; to go back")));
+    }
 }

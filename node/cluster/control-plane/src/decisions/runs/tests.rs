@@ -328,7 +328,12 @@ fn canceling_a_deploy_stops_its_run_and_discards_its_staged_variables() {
 fn variables_from_before_the_first_deploy_survive_its_failure() {
     let mut world = World::new();
     let env = Some((ClusterKey::from_bytes([1; 32]).seal("env/shop", b""), vec!["KEY".to_owned()]));
-    let change = Change::SetEnv { app: "shop".into(), set: BTreeMap::new(), unset: Vec::new() };
+    let change = Change::SetEnv {
+        app: "shop".into(),
+        set: BTreeMap::new(),
+        unset: Vec::new(),
+        no_rollback: false,
+    };
     world.change(&change, Prepared { env, ..Prepared::default() });
     let (before, secrets) = (world.app().clone(), world.machine.secrets.clone());
     world.outcome = Some(RunOutcome::OutOfMemory);
