@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use futures_util::future::BoxFuture;
 use openraft::EntryPayload;
 use rung_proto::{GroupId, NodeId};
 use rung_wal::LogEntry;
@@ -38,9 +39,11 @@ impl Consensus {
     ///
     /// # Errors
     /// When the log is damaged.
-    pub async fn closed_log(&self, id: GroupId) -> Result<ClosedLog, OpenError> {
-        let log = self.log_of(id).await?;
-        Ok(ClosedLog { last: log.last(), committed: log.committed() })
+    pub fn closed_log(&self, id: GroupId) -> BoxFuture<'_, Result<ClosedLog, OpenError>> {
+        Box::pin(async move {
+            let log = self.log_of(id).await?;
+            Ok(ClosedLog { last: log.last(), committed: log.committed() })
+        })
     }
 
     /// The last entry of a group's log here, written or about to be. Cheap.
@@ -53,33 +56,36 @@ impl Consensus {
     ///
     /// # Errors
     /// When the log is damaged, or no longer has the entry `from`.
-    pub async fn closed_proposals(
+    pub fn closed_proposals(
         &self,
         id: GroupId,
         from: u64,
         max_bytes: usize,
-    ) -> Result<Proposals, OpenError> {
-        let wal = self.wal();
-        let state = wal.state(id);
-        let damaged = |what: String| OpenError::Damaged { group: id, what };
-        if state.corrupt {
-            return Err(damaged("its log is damaged".to_owned()));
-        }
-        let (Some(first), Some(last)) = (state.first_index, state.last_index) else {
-            return Ok(Proposals { entries: Vec::new(), next: None });
-        };
-        if from < first {
-            return Err(damaged(format!("its log begins at {first}, not at {from}")));
-        }
-        if from > last {
-            return Ok(Proposals { entries: Vec::new(), next: None });
-        }
-        let read = wal.read(id, from..last + 1, max_bytes).await;
-        let read = read.map_err(|error| damaged(error.to_string()))?;
-        let next = read.last().map(|entry| entry.index + 1).filter(|next| *next <= last);
-        let entries = read.into_iter().filter_map(|entry| proposal(entry).transpose());
-        let entries = entries.collect::<io::Result<_>>().map_err(|error| open_error(id, &error))?;
-        Ok(Proposals { entries, next })
+    ) -> BoxFuture<'_, Result<Proposals, OpenError>> {
+        Box::pin(async move {
+            let wal = self.wal();
+            let state = wal.state(id);
+            let damaged = |what: String| OpenError::Damaged { group: id, what };
+            if state.corrupt {
+                return Err(damaged("its log is damaged".to_owned()));
+            }
+            let (Some(first), Some(last)) = (state.first_index, state.last_index) else {
+                return Ok(Proposals { entries: Vec::new(), next: None });
+            };
+            if from < first {
+                return Err(damaged(format!("its log begins at {first}, not at {from}")));
+            }
+            if from > last {
+                return Ok(Proposals { entries: Vec::new(), next: None });
+            }
+            let read = wal.read(id, from..last + 1, max_bytes).await;
+            let read = read.map_err(|error| damaged(error.to_string()))?;
+            let next = read.last().map(|entry| entry.index + 1).filter(|next| *next <= last);
+            let entries = read.into_iter().filter_map(|entry| proposal(entry).transpose());
+            let entries =
+                entries.collect::<io::Result<_>>().map_err(|error| open_error(id, &error))?;
+            Ok(Proposals { entries, next })
+        })
     }
 
     /// Writes the log of a new group as if everything up to `base` had been applied
@@ -91,19 +97,21 @@ impl Consensus {
     ///
     /// # Errors
     /// When the group is open here, or the log fails.
-    pub async fn begin_at(
-        &self,
+    pub fn begin_at<'a>(
+        &'a self,
         id: GroupId,
         base: Position,
         term: u64,
-        voters: &BTreeSet<NodeId>,
-    ) -> Result<(), OpenError> {
-        if self.group(id).is_some() {
-            return Err(OpenError::AlreadyOpen(id));
-        }
-        let term = term.max(base.term);
-        let written = begin_log(self.wal(), id, base, (term, self.node()), voters).await;
-        written.map_err(|error| OpenError::Failed { group: id, what: error.to_string() })
+        voters: &'a BTreeSet<NodeId>,
+    ) -> BoxFuture<'a, Result<(), OpenError>> {
+        Box::pin(async move {
+            if self.group(id).is_some() {
+                return Err(OpenError::AlreadyOpen(id));
+            }
+            let term = term.max(base.term);
+            let written = begin_log(self.wal(), id, base, (term, self.node()), voters).await;
+            written.map_err(|error| OpenError::Failed { group: id, what: error.to_string() })
+        })
     }
 
     /// Makes this node the only voter of a group whose majority is lost, by an entry
@@ -117,12 +125,14 @@ impl Consensus {
     ///
     /// # Errors
     /// When the group is open here or has no log, or the log is damaged or fails.
-    pub async fn take_over(&self, id: GroupId) -> Result<Position, OpenError> {
-        if self.group(id).is_some() {
-            return Err(OpenError::AlreadyOpen(id));
-        }
-        let taken = take_over_log(self.wal(), id, self.node()).await;
-        taken.map_err(|error| open_error(id, &error))
+    pub fn take_over(&self, id: GroupId) -> BoxFuture<'_, Result<Position, OpenError>> {
+        Box::pin(async move {
+            if self.group(id).is_some() {
+                return Err(OpenError::AlreadyOpen(id));
+            }
+            let taken = take_over_log(self.wal(), id, self.node()).await;
+            taken.map_err(|error| open_error(id, &error))
+        })
     }
 
     async fn log_of(&self, id: GroupId) -> Result<GroupLog, OpenError> {

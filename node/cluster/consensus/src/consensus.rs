@@ -1,5 +1,7 @@
 //! All groups of one node.
 
+mod open;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -11,42 +13,30 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use openraft::errors::{InitializeError, RaftError};
 use openraft::impls::EmptyNode;
-use openraft::storage::RaftLogStorage;
-use openraft::{Raft, RaftMetrics};
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
 use rung_wal::disk::Disk;
 use rung_wal::{GroupState, Wal, WalError};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use crate::config::GroupConfig;
-use crate::contacts::Contacts;
-use crate::election_timer::{IsEnabled, SharedTimer};
+use crate::election_timer::IsEnabled;
 use crate::error::{OpenError, Refusal};
-use crate::group::{Group, GroupInner};
+use crate::group::Group;
 use crate::lease::LeaseConfig;
-use crate::log::{GroupLog, drop_log, is_without_replica, mark_returning};
+use crate::log::{drop_log, is_without_replica, mark_returning};
 use crate::message::{Request, SnapshotHeader, decode_request};
 use crate::network::{ByteStream, Network};
-use crate::peer::{Peers, stream_answer};
-use crate::quorum_loss::yield_without_quorum;
-use crate::raft_types::Types;
+use crate::peer::stream_answer;
 use crate::receive;
-use crate::replica::{InUse, Replica, Unused};
-use crate::report::{keep_beating, status_of, watch_group};
-use crate::returning::{Return, Returning};
 use crate::reversion::IsVerifiedBy;
 use crate::shared_heartbeat::{HeartbeatReceiver, HeartbeatSender};
-use crate::sleep::Sleep;
 use crate::snapshot_store::SnapshotStore;
 use crate::state_machine::StateMachine;
-use crate::turns::Turns;
 
 /// How many snapshots a node writes, and receives, at once.
 const SNAPSHOTS_AT_ONCE: usize = 2;
-/// How long the protocol may take to report for the first time.
-const FIRST_REPORT: Duration = Duration::from_secs(10);
 
 /// What the groups of a node share.
 pub struct ConsensusConfig {
@@ -190,13 +180,15 @@ impl Consensus {
     ///
     /// # Errors
     /// When the log fails.
-    pub async fn distrust_logs(&self) -> Result<(), WalError> {
-        let wal = self.wal();
-        let groups = wal.groups().into_iter().filter(|id| !wal.state(*id).corrupt);
-        futures_util::future::try_join_all(groups.map(|id| mark_returning(wal, id))).await?;
-        self.0.reversions.fetch_add(1, Ordering::SeqCst);
-        self.groups().iter().for_each(Group::abstain_until_current);
-        Ok(())
+    pub fn distrust_logs(&self) -> BoxFuture<'_, Result<(), WalError>> {
+        Box::pin(async move {
+            let wal = self.wal();
+            let groups = wal.groups().into_iter().filter(|id| !wal.state(*id).corrupt);
+            futures_util::future::try_join_all(groups.map(|id| mark_returning(wal, id))).await?;
+            self.0.reversions.fetch_add(1, Ordering::SeqCst);
+            self.groups().iter().for_each(Group::abstain_until_current);
+            Ok(())
+        })
     }
 
     /// Opens a group and, if it has no log yet, makes `voters` its first voters.
@@ -218,7 +210,7 @@ impl Consensus {
         state_machine: S,
         voters: &BTreeSet<NodeId>,
     ) -> Result<Group, OpenError> {
-        let group = self.open_with(config, Box::new(state_machine), |log| log).await?;
+        let group = self.open_group(config, Box::new(state_machine)).await?;
         match self.initialize(&group, voters).await {
             Ok(()) => Ok(group),
             Err(what) => {
@@ -228,21 +220,23 @@ impl Consensus {
         }
     }
 
-    pub(crate) async fn initialize(
-        &self,
-        group: &Group,
-        voters: &BTreeSet<NodeId>,
-    ) -> Result<(), String> {
-        if group.0.returning.is_true() {
-            return Ok(());
-        }
-        let members: BTreeMap<u64, EmptyNode> =
-            voters.iter().map(|id| (id.0, EmptyNode {})).collect();
-        match group.0.raft.initialize(members).await {
-            // It has a log, so it was made before.
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(error.to_string()),
-        }
+    pub(crate) fn initialize<'a>(
+        &'a self,
+        group: &'a Group,
+        voters: &'a BTreeSet<NodeId>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            if group.0.returning.is_true() {
+                return Ok(());
+            }
+            let members: BTreeMap<u64, EmptyNode> =
+                voters.iter().map(|id| (id.0, EmptyNode {})).collect();
+            match group.0.raft.initialize(members).await {
+                // It has a log, so it was made before.
+                Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+                Err(error) => Err(error.to_string()),
+            }
+        })
     }
 
     /// Opens a group that has a log here, or that this node shall receive as a
@@ -265,7 +259,7 @@ impl Consensus {
             marked.map_err(|error| OpenError::Failed { group, what: error.to_string() })?;
         }
         let snapshots = || self.0.config.disk.list(&self.dir(group));
-        match self.open_with(config, Box::new(state_machine), |log| log).await {
+        match self.open_group(config, Box::new(state_machine)).await {
             Err(OpenError::Failed { .. })
                 if durable.flatten() < log.purged_index
                     && snapshots().is_ok_and(|it| it.is_empty()) =>
@@ -274,151 +268,6 @@ impl Consensus {
             }
             opened => opened,
         }
-    }
-
-    /// `wrap` exists so that a test can put a faulty log in the place of ours.
-    pub(crate) async fn open_with<L: RaftLogStorage<Types>>(
-        &self,
-        config: GroupConfig,
-        state_machine: Box<dyn StateMachine>,
-        wrap: impl FnOnce(GroupLog) -> L,
-    ) -> Result<Group, OpenError> {
-        let id = config.group;
-        let reversions = self.0.reversions.load(Ordering::SeqCst);
-        let adaptive = self.0.adaptive.get().cloned();
-        let mut raft_config =
-            config.to_raft().map_err(|what| OpenError::Config { group: id, what })?;
-        if adaptive.is_some() {
-            // `yield_without_quorum` pauses the heartbeats instead.
-            raft_config.quorum_loss_probe_interval = None;
-        }
-        let mut claim = self.0.claim(id).ok_or(OpenError::AlreadyOpen(id))?;
-        let shared = &self.0.config;
-        let failed = |error: io::Error| open_error(id, &error);
-        let log =
-            GroupLog::open(shared.wal.clone(), id, config.append_bytes).await.map_err(failed)?;
-        let store =
-            SnapshotStore::open(Arc::clone(&shared.disk), self.dir(id), id).map_err(failed)?;
-        let snapshot_due = Arc::new(Notify::new());
-        let in_use = InUse::default();
-        let machine_in_use = Arc::downgrade(&in_use.machine);
-        let landing = state_machine.landing();
-        let unused = (Unused::of(&in_use.machine), Unused::of(&in_use.files));
-        let replica = Replica::new(
-            state_machine,
-            log.clone(),
-            store.clone(),
-            config.snapshot_bytes,
-            Arc::clone(&snapshot_due),
-            Arc::clone(&self.0.writers),
-            in_use,
-        )
-        .map_err(failed)?;
-        let runs = replica.runs();
-        let leases = self.0.leases.get().cloned();
-        // This replica may have made a promise before it was closed.
-        let followed = log.ballot().filter(|it| it.granted && it.node != shared.node);
-        if let Some((ballot, leases)) = followed.zip(leases.as_ref()) {
-            log.promise().extend(ballot.term, tokio::time::Instant::now() + leases.max);
-        }
-        let contacts = Arc::new(Contacts::new(leases, config.election_max()));
-        let peers = Peers {
-            commit_delay: config.commit_delay,
-            batches_commits: config.batches_commits,
-            contacts: Arc::clone(&contacts),
-            traffic: Arc::default(),
-            network: Arc::clone(&shared.network),
-            generation: Arc::clone(&self.0.generation),
-            group: id,
-            window: config.append_window,
-            append_deadline: 4 * config.election_max(),
-            is_muted: Arc::default(),
-            is_verified_by: self.0.is_verified_by.get().cloned(),
-        };
-        let raft = Raft::new(
-            shared.node.0,
-            Arc::new(raft_config),
-            peers.clone(),
-            wrap(log.clone()),
-            replica,
-        );
-        let raft = raft.await.map_err(|fatal| match log.damage() {
-            Some(what) => OpenError::Damaged { group: id, what },
-            None => OpenError::Failed { group: id, what: fatal.to_string() },
-        })?;
-        runs.store(true, Ordering::Release);
-        let failed = |what: String| OpenError::Failed { group: id, what };
-        // The first report follows this answer closely.
-        let membership =
-            raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
-        let membership = membership.await.map_err(|error| failed(error.to_string()))?;
-        let returning = Returning::new(log.was_dropped());
-        let may_campaign = !returning.is_true();
-        raft.runtime_config().elect(may_campaign);
-        let reports = |metrics: &RaftMetrics<Types>| {
-            *metrics.membership_config.membership() == membership || metrics.running_state.is_err()
-        };
-        let reported = raft.wait(Some(FIRST_REPORT)).metrics(reports, "the first report").await;
-        let now = status_of(&reported.map_err(|error| failed(error.to_string()))?, &contacts);
-        let (leadership_sender, leadership) = watch::channel(now.leadership());
-        let (sender, status) = watch::channel(now);
-        let (sender, sleep) = (Arc::new(sender), Sleep::default());
-        let status_sender = Arc::downgrade(&sender);
-        let returns = Return::new(log.clone(), returning.clone());
-        tokio::spawn(keep_beating(
-            raft.clone(),
-            leadership.clone(),
-            sleep.clone(),
-            config.heartbeat,
-        ));
-        let timer = adaptive.map(|is_enabled| SharedTimer::new(config.election, is_enabled));
-        let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
-        tokio::spawn(turns.run(raft.clone(), status.clone(), sleep.clone()));
-        if timer.is_some() {
-            let (peers, sleep, lease) = (peers.clone(), sleep.clone(), config.election_max());
-            let (raft, status, leadership) = (raft.clone(), status.clone(), leadership.clone());
-            tokio::spawn(yield_without_quorum(raft, status, leadership, peers, sleep, lease));
-        }
-        // The other tasks of a stopped group must wake to exit.
-        let (stopped, tasks) = (
-            watch_group(raft.clone(), returns, sender, leadership_sender, snapshot_due, contacts),
-            sleep.clone(),
-        );
-        tokio::spawn(stopped.map(move |()| tasks.revoke_lease()));
-        if may_campaign && membership.voter_ids().eq([shared.node.0]) {
-            // Nobody else could lead, so there is nothing to wait for.
-            raft.trigger().elect(false).await.map_err(|error| failed(error.to_string()))?;
-        }
-        let group = Group(Arc::new(GroupInner {
-            node: shared.node,
-            waiting: Semaphore::new(config.max_waiting),
-            waiting_bytes: Semaphore::new(config.max_waiting_bytes),
-            config,
-            metrics: raft.metrics(),
-            leadership,
-            raft,
-            peers,
-            log,
-            store,
-            status,
-            status_sender,
-            sleep,
-            returning,
-            divergence: Mutex::default(),
-            heard: Mutex::default(),
-            copy_rate: Default::default(),
-            timer,
-            landing,
-            machine_in_use,
-            machine_unused: unused.0,
-            files_unused: unused.1,
-        }));
-        claim.taken = true;
-        self.0.groups().insert(id, Slot::Open(group.clone()));
-        if self.0.reversions.load(Ordering::SeqCst) != reversions {
-            group.abstain_until_current();
-        }
-        Ok(group)
     }
 
     pub(crate) fn wal(&self) -> &Wal {
@@ -461,12 +310,14 @@ impl Consensus {
         true
     }
 
-    async fn close_group(&self, group: &Group) {
-        if let Err(error) = group.0.raft.shutdown().await {
-            tracing::warn!(group = %group.id(), %error, "a consensus group panicked");
-        }
-        group.0.machine_unused.clone().wait().await;
-        self.0.groups().remove(&group.id());
+    fn close_group<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Err(error) = group.0.raft.shutdown().await {
+                tracing::warn!(group = %group.id(), %error, "a consensus group panicked");
+            }
+            group.0.machine_unused.clone().wait().await;
+            self.0.groups().remove(&group.id());
+        })
     }
 
     /// Stops a group on this node and deletes its log and its snapshots, also
@@ -477,18 +328,20 @@ impl Consensus {
     ///
     /// # Errors
     /// When the disk or the log fails.
-    pub async fn remove(&self, id: GroupId) -> Result<(), OpenError> {
-        if let Some(group) = self.group(id) {
-            self.close_group(&group).await;
-            // A snapshot that is being written would appear after the others are gone.
-            group.0.files_unused.clone().wait().await;
-        }
-        let _claim = self.0.claim(id).ok_or(OpenError::AlreadyOpen(id))?;
-        let failed = |what: String| OpenError::Failed { group: id, what };
-        let dropped = drop_log(&self.0.config.wal, id).await;
-        dropped.map_err(|error| failed(error.to_string()))?;
-        let store = SnapshotStore::open(Arc::clone(&self.0.config.disk), self.dir(id), id);
-        store.and_then(|store| store.remove_all()).map_err(|error| failed(error.to_string()))
+    pub fn remove(&self, id: GroupId) -> BoxFuture<'_, Result<(), OpenError>> {
+        Box::pin(async move {
+            if let Some(group) = self.group(id) {
+                self.close_group(&group).await;
+                // A snapshot that is being written would appear after the others are gone.
+                group.0.files_unused.clone().wait().await;
+            }
+            let _claim = self.0.claim(id).ok_or(OpenError::AlreadyOpen(id))?;
+            let failed = |what: String| OpenError::Failed { group: id, what };
+            let dropped = drop_log(&self.0.config.wal, id).await;
+            dropped.map_err(|error| failed(error.to_string()))?;
+            let store = SnapshotStore::open(Arc::clone(&self.0.config.disk), self.dir(id), id);
+            store.and_then(|store| store.remove_all()).map_err(|error| failed(error.to_string()))
+        })
     }
 
     /// Whether there is something of the group on this node's disk that is worth
@@ -558,34 +411,36 @@ impl Consensus {
     ///
     /// # Errors
     /// Why the snapshot was not taken; the stream is then dropped.
-    pub async fn serve_stream(
+    pub fn serve_stream(
         &self,
         from: NodeId,
         header: Bytes,
         mut stream: ByteStream,
-    ) -> Result<(), Refusal> {
-        let header: SnapshotHeader =
-            encoding::decode(&header).map_err(|error| Refusal::Malformed(error.to_string()))?;
-        self.check_generation(header.generation)?;
-        if header.ballot.node != from {
-            return Err(Refusal::Impersonation);
-        }
-        let group = self.group(header.group).ok_or(Refusal::UnknownGroup(header.group))?;
-        if group.divergence().is_some() {
-            return Err(group.stop_as_diverged().await);
-        }
-        let _permit = self.0.receivers.try_acquire().map_err(|_| {
-            Refusal::Snapshot(format!(
-                "the node is already receiving {SNAPSHOTS_AT_ONCE} snapshots"
-            ))
-        })?;
-        let answer = receive::snapshot(&group, &header, &mut stream).await;
-        let answer = stream_answer(&answer?);
-        let answered = async {
-            stream.send.write_all(&answer).await?;
-            stream.send.shutdown().await
-        };
-        answered.await.map_err(|error| Refusal::Snapshot(error.to_string()))
+    ) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            let header: SnapshotHeader =
+                encoding::decode(&header).map_err(|error| Refusal::Malformed(error.to_string()))?;
+            self.check_generation(header.generation)?;
+            if header.ballot.node != from {
+                return Err(Refusal::Impersonation);
+            }
+            let group = self.group(header.group).ok_or(Refusal::UnknownGroup(header.group))?;
+            if group.divergence().is_some() {
+                return Err(group.stop_as_diverged().await);
+            }
+            let _permit = self.0.receivers.try_acquire().map_err(|_| {
+                Refusal::Snapshot(format!(
+                    "the node is already receiving {SNAPSHOTS_AT_ONCE} snapshots"
+                ))
+            })?;
+            let answer = receive::snapshot(&group, &header, &mut stream).await;
+            let answer = stream_answer(&answer?);
+            let answered = async {
+                stream.send.write_all(&answer).await?;
+                stream.send.shutdown().await
+            };
+            answered.await.map_err(|error| Refusal::Snapshot(error.to_string()))
+        })
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use openraft::impls::EmptyNode;
@@ -181,27 +182,35 @@ impl Group {
     ///
     /// # Errors
     /// Only the leader can do this.
-    pub async fn add_learner(&self, node: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        let change = self.0.raft.add_learner(node.0, EmptyNode {}, false);
-        self.changed(
-            tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
-        )
+    pub fn add_learner(
+        &self,
+        node: NodeId,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let change = self.0.raft.add_learner(node.0, EmptyNode {}, false);
+            self.changed(
+                tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
+            )
+        })
     }
 
     /// Removes a node that follows without voting.
     ///
     /// # Errors
     /// Only the leader can do this.
-    pub async fn remove_learner(
+    pub fn remove_learner(
         &self,
         node: NodeId,
         deadline: Duration,
-    ) -> Result<(), ChangeError> {
-        let members = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
-        let change = self.0.raft.change_membership(members, false);
-        self.changed(
-            tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
-        )
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let members = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
+            let change = self.0.raft.change_membership(members, false);
+            self.changed(
+                tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
+            )
+        })
     }
 
     /// Makes exactly these nodes the voters, by way of a joint membership. New
@@ -211,16 +220,18 @@ impl Group {
     /// # Errors
     /// Only the leader can do this. A change that was interrupted, by the loss
     /// of the leader for example, is finished by asking for the same again.
-    pub async fn change_voters(
-        &self,
-        voters: &BTreeSet<NodeId>,
+    pub fn change_voters<'a>(
+        &'a self,
+        voters: &'a BTreeSet<NodeId>,
         deadline: Duration,
-    ) -> Result<(), ChangeError> {
-        let voters: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
-        let change = self.0.raft.change_membership(voters, false);
-        self.changed(
-            tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
-        )
+    ) -> BoxFuture<'a, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let voters: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
+            let change = self.0.raft.change_membership(voters, false);
+            self.changed(
+                tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
+            )
+        })
     }
 
     fn changed<T>(
@@ -260,25 +271,27 @@ impl Group {
     ///
     /// # Errors
     /// When this node does not lead, or the deadline passes.
-    pub async fn wait_until_caught_up(
+    pub fn wait_until_caught_up(
         &self,
         node: NodeId,
         deadline: Duration,
-    ) -> Result<(), ChangeError> {
-        let until = Instant::now() + deadline;
-        let mut status = self.0.status.clone();
-        let target = status.borrow().last;
-        let caught_up = status.wait_for(|status| {
-            !status.is_leader()
-                || status.matched.get(&node).is_some_and(|matched| *matched >= target)
-        });
-        match timeout_at(until, caught_up).await {
-            Err(_) => return Err(ChangeError::OutcomeUnknown),
-            Ok(Err(_)) => return Err(ChangeError::Stopped("it was closed".to_owned())),
-            Ok(Ok(status)) if status.is_leader() => {}
-            Ok(Ok(status)) => return Err(ChangeError::NotLeader { leader: status.leader }),
-        }
-        self.wait_until_complete(node, until).await
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let until = Instant::now() + deadline;
+            let mut status = self.0.status.clone();
+            let target = status.borrow().last;
+            let caught_up = status.wait_for(|status| {
+                !status.is_leader()
+                    || status.matched.get(&node).is_some_and(|matched| *matched >= target)
+            });
+            match timeout_at(until, caught_up).await {
+                Err(_) => return Err(ChangeError::OutcomeUnknown),
+                Ok(Err(_)) => return Err(ChangeError::Stopped("it was closed".to_owned())),
+                Ok(Ok(status)) if status.is_leader() => {}
+                Ok(Ok(status)) => return Err(ChangeError::NotLeader { leader: status.leader }),
+            }
+            self.wait_until_complete(node, until).await
+        })
     }
 
     async fn wait_until_complete(&self, node: NodeId, until: Instant) -> Result<(), ChangeError> {
@@ -306,33 +319,41 @@ impl Group {
     /// # Errors
     /// When this node does not lead, `to` does not vote, or it does not lead in
     /// time; the old leader may then go on.
-    pub async fn transfer_leader(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        let until = Instant::now() + deadline;
-        let mut status = self.0.status.clone();
-        {
-            let now = status.borrow_and_update();
-            if !now.is_leader() {
-                return Err(ChangeError::NotLeader { leader: now.leader });
+    pub fn transfer_leader(
+        &self,
+        to: NodeId,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let until = Instant::now() + deadline;
+            let mut status = self.0.status.clone();
+            {
+                let now = status.borrow_and_update();
+                if !now.is_leader() {
+                    return Err(ChangeError::NotLeader { leader: now.leader });
+                }
+                if !now.voters.contains(&to) {
+                    return Err(ChangeError::Invalid(format!(
+                        "node {to} is not a voter of the group"
+                    )));
+                }
             }
-            if !now.voters.contains(&to) {
-                return Err(ChangeError::Invalid(format!("node {to} is not a voter of the group")));
+            if to == self.0.node {
+                return Ok(());
             }
-        }
-        if to == self.0.node {
-            return Ok(());
-        }
-        timeout_at(until, self.prepare_proposal())
-            .await
-            .map_err(|_| ChangeError::OutcomeUnknown)?;
-        self.0.sleep.begin_transfer(self.0.log.newest_vote_term());
-        let asked = self.0.raft.trigger().transfer_leader(to.0).await;
-        asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))?;
-        let leads = status.wait_for(|status| status.leader == Some(to));
-        match timeout_at(until, leads).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Stopped("it was closed".to_owned())),
-            Err(_) => Err(ChangeError::OutcomeUnknown),
-        }
+            timeout_at(until, self.prepare_proposal())
+                .await
+                .map_err(|_| ChangeError::OutcomeUnknown)?;
+            self.0.sleep.begin_transfer(self.0.log.newest_vote_term());
+            let asked = self.0.raft.trigger().transfer_leader(to.0).await;
+            asked.map_err(|fatal| ChangeError::Stopped(fatal.to_string()))?;
+            let leads = status.wait_for(|status| status.leader == Some(to));
+            match timeout_at(until, leads).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(_)) => Err(ChangeError::Stopped("it was closed".to_owned())),
+                Err(_) => Err(ChangeError::OutcomeUnknown),
+            }
+        })
     }
 
     /// Bytes of snapshots that this replica has received, verified, taken over or
@@ -366,30 +387,32 @@ impl Group {
     /// A hint that the leader's process has ended. This voter waits for it no longer:
     /// it grants votes at once, and with `stands` it asks for them. A majority that
     /// still hears the leader keeps it, so a hint that is wrong costs a question.
-    pub async fn suspect_leader(&self, leader: NodeId, stands: bool) {
-        let vote = {
-            let metrics = self.0.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            if metrics.current_leader != Some(leader.0) || leader == self.0.node {
-                return;
+    pub fn suspect_leader(&self, leader: NodeId, stands: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let vote = {
+                let metrics = self.0.raft.metrics();
+                let metrics = metrics.borrow_watched();
+                if metrics.current_leader != Some(leader.0) || leader == self.0.node {
+                    return;
+                }
+                metrics.vote
+            };
+            self.update_timer(ElectionTimer::waive);
+            self.0.sleep.revoke_lease();
+            // Sent to ourselves and naming another: its only effect is that the lease of
+            // this leader is over here.
+            let lets_go = TransferLeaderRequest::new(vote, leader.0, None);
+            let suspected = self.0.raft.handle_transfer_leader(lets_go).await;
+            let suspected = match suspected {
+                Ok(_) if stands && !self.0.returning.is_true() => {
+                    self.0.raft.trigger().elect(true).await
+                }
+                other => other.map(drop),
+            };
+            if let Err(error) = suspected {
+                tracing::debug!(group = %self.id(), %error, "the group stopped before an election");
             }
-            metrics.vote
-        };
-        self.update_timer(ElectionTimer::waive);
-        self.0.sleep.revoke_lease();
-        // Sent to ourselves and naming another: its only effect is that the lease of
-        // this leader is over here.
-        let lets_go = TransferLeaderRequest::new(vote, leader.0, None);
-        let suspected = self.0.raft.handle_transfer_leader(lets_go).await;
-        let suspected = match suspected {
-            Ok(_) if stands && !self.0.returning.is_true() => {
-                self.0.raft.trigger().elect(true).await
-            }
-            other => other.map(drop),
-        };
-        if let Err(error) = suspected {
-            tracing::debug!(group = %self.id(), %error, "the group stopped before an election");
-        }
+        })
     }
 
     /// Makes a snapshot of what is applied now and waits until it is written.
