@@ -1,5 +1,5 @@
 // Uses the dashboard of a cluster whose app `shop` fails since its release 2. See
-// tests/tests/cluster/dashboard.rs. RUNG_TEST_SCREENSHOTS names a directory for pictures of all pages.
+// tests/tests/cluster/monitoring/dashboard.rs. RUNG_TEST_SCREENSHOTS names a directory for pictures of all pages.
 const assert = require("node:assert/strict");
 const { execFileSync, spawn } = require("node:child_process");
 const { once } = require("node:events");

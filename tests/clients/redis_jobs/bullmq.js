@@ -1,4 +1,4 @@
-// BullMQ for tests/tests/cluster/redis_jobs.rs. Arguments: `work`, or `enqueue FIRST LAST`.
+// BullMQ for tests/tests/cluster/redis/redis_jobs.rs. Arguments: `work`, or `enqueue FIRST LAST`.
 const fs = require('fs')
 const {Queue, Worker} = require(process.cwd() + '/node_modules/bullmq')
 

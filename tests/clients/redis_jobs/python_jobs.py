@@ -1,4 +1,4 @@
-"""RQ and Celery for tests/tests/cluster/redis_jobs.rs. Arguments: `rq|celery FIRST LAST`."""
+"""RQ and Celery for tests/tests/cluster/redis/redis_jobs.rs. Arguments: `rq|celery FIRST LAST`."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-# Sidekiq for tests/tests/cluster/redis_jobs.rs. Arguments: `enqueue FIRST LAST`.
+# Sidekiq for tests/tests/cluster/redis/redis_jobs.rs. Arguments: `enqueue FIRST LAST`.
 require "sidekiq"
 
 class Job

@@ -10,7 +10,7 @@ use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
 use rung_tests::{Cluster, Run, eventually, http, run};
 
-const OFFENDER: &str = include_str!("../../../scripts/bench/offender.py");
+const OFFENDER: &str = include_str!("../../../../scripts/bench/offender.py");
 const MANIFEST: &str = r#"
 name = "offender"
 domain = "offender.test"

@@ -13,7 +13,7 @@ use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, http, until};
 use serde_json::Value;
 
-const DASHBOARD: &str = include_str!("../../../examples/grafana/dashboard.json");
+const DASHBOARD: &str = include_str!("../../../../examples/grafana/dashboard.json");
 
 const MANIFEST: &str = r#"
 name = "shop"

@@ -1,0 +1,5 @@
+//! The data of earlier releases, and rolling upgrades.
+
+mod released_data;
+mod rolling_upgrade;
+pub mod upgrades;

@@ -1,0 +1,6 @@
+//! Images, sandboxes, resource limits and volumes.
+
+mod images;
+mod limits;
+mod sandbox;
+mod volumes;

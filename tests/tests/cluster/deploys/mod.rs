@@ -1,0 +1,10 @@
+//! Builds, releases, variables and health checks.
+
+mod health_checks;
+mod languages;
+mod php;
+mod releases;
+mod rotation;
+mod runs;
+mod services;
+mod variables;

@@ -1,0 +1,4 @@
+//! Queues and autoscaling.
+
+mod autoscaling;
+mod queues;
