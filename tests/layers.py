@@ -1,5 +1,8 @@
 """Checks the layers in ARCHITECTURE.md: between crates, and inside the largest ones."""
 
+# test: default; layers
+
+import functools
 import json
 import re
 import subprocess
@@ -22,7 +25,7 @@ TEST_EXCEPTIONS = {
     ("node/roles/web", "node/roles/files/bucket"),
     ("node/roles/web", "node/roles/files/fuse"),
 }
-TEST_HELPERS = {"tests/nodes", "tests/support"}
+TEST_HELPERS = {"tests/features", "tests/nodes", "tests/support"}
 MAX_ENTRIES = 12
 
 CONTROL_PLANE = ROOT / "node/cluster/control-plane/src"
@@ -54,10 +57,15 @@ COMMENT_OR_LITERAL = re.compile(
 )
 
 
+@functools.cache
+def packages():
+    command = ["cargo", "metadata", "--no-deps", "--offline", "--format-version", "1"]
+    return json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]
+
+
 def dependencies(of_tests):
     """Pairs of folders: a crate, and a crate of the workspace that it uses."""
-    command = ["cargo", "metadata", "--no-deps", "--offline", "--format-version", "1"]
-    for package in json.loads(subprocess.check_output(command, cwd=ROOT))["packages"]:
+    for package in packages():
         crate = Path(package["manifest_path"]).parent.relative_to(ROOT)
         for used in package["dependencies"]:
             if "path" in used and (used["kind"] == "dev") == of_tests:
@@ -176,6 +184,28 @@ class Layers(unittest.TestCase):
     def test_the_top_folders_stay_short(self):
         for name in ("node", "scripts"):
             self.assertLessEqual(len(list((ROOT / name).iterdir())), MAX_ENTRIES, name)
+
+
+class Features(unittest.TestCase):
+    """Every selection of tests must compile its dependencies alike; see tests/features."""
+
+    def requested(self, package):
+        for used in package["dependencies"]:
+            if used["kind"] != "build" and not used["optional"]:
+                yield from (f"{used['name']}/{feature}" for feature in used["features"])
+                if "path" not in used:
+                    yield used["name"] + "/default" * used["uses_default_features"]
+
+    def test_one_crate_requests_every_dependency_and_feature(self):
+        requested = {package["name"]: set(self.requested(package)) for package in packages()}
+        self.assertEqual(requested.pop("rung-features"), set().union(*requested.values()))
+
+    def test_it_is_a_dev_dependency_of_each_crate_with_dependencies(self):
+        for package in packages():
+            folder = Path(package["manifest_path"]).parent.relative_to(ROOT)
+            if package["dependencies"] and not str(folder).startswith(("examples/", "tests/features")):
+                kinds = [used["kind"] for used in package["dependencies"] if used["name"] == "rung-features"]
+                self.assertEqual(kinds, ["dev"], folder)
 
 
 class ControlPlane(unittest.TestCase):

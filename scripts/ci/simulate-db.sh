@@ -26,7 +26,7 @@ while (($#)); do
     --seed) number "$@"; seed=$2; shift ;;
     --at-once) number "$@"; at_once=$2; shift ;;
     --bugs) test=caught ;;
-    --release) profile=(--release) ;;
+    --release) profile=(--release --features simulation) ;;
     -h | --help) sed -n '2,/^set /{/^set /d; s/^# \{0,1\}//; p}' "$0"; exit 0 ;;
     *) die "unknown option $1; see --help" ;;
     esac

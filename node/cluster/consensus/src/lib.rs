@@ -40,7 +40,7 @@ mod reversion;
 mod runtime;
 mod sending;
 mod shared_heartbeat;
-#[cfg(any(test, feature = "simulation"))]
+#[cfg(any(test, debug_assertions, feature = "simulation"))]
 pub mod simulation;
 mod sleep;
 mod snapshot_format;

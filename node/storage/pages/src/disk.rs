@@ -7,10 +7,10 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 use std::sync::Arc;
 
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::simulation::Power;
 
 /// A large file is given to the disk in steps of so many bytes. Left to the system,
@@ -21,7 +21,7 @@ const STEP: u64 = 16 << 20;
 /// Where the files of a database are: the system's disk, or a simulated one.
 #[derive(Clone, Default)]
 pub struct Disk {
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     power: Option<Arc<Power>>,
 }
 
@@ -36,9 +36,9 @@ pub(crate) struct NewFile {
     file: File,
     /// Bytes since the last step.
     unwritten: u64,
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     at: u64,
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     simulated: Option<(Arc<Power>, std::path::PathBuf)>,
 }
 
@@ -49,16 +49,16 @@ impl Disk {
     }
 
     /// A disk under this power.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     pub fn simulated(power: Arc<Power>) -> Disk {
         Disk { power: Some(power) }
     }
 
     /// The VFS that SQLite must use on it, if not its own.
     pub(crate) fn vfs(&self) -> Option<&str> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         return self.power.as_ref().map(|power| power.vfs_name());
-        #[cfg(not(feature = "simulation"))]
+        #[cfg(not(any(debug_assertions, feature = "simulation")))]
         None
     }
 
@@ -81,7 +81,7 @@ impl Disk {
         if durable {
             file.sync()?;
         }
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             power.rename(&new, path)?;
         }
@@ -90,16 +90,16 @@ impl Disk {
     }
 
     pub(crate) fn create(&self, path: &Path) -> io::Result<NewFile> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             power.truncate(path, 0)?;
         }
         Ok(NewFile {
             file: File::create(path)?,
             unwritten: 0,
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             at: 0,
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             simulated: self.power.clone().map(|power| (power, path.to_path_buf())),
         })
     }
@@ -112,16 +112,16 @@ impl Disk {
         Ok(NewFile {
             file,
             unwritten: 0,
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             at: bytes,
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             simulated: self.power.clone().map(|power| (power, path.to_path_buf())),
         })
     }
 
     /// Cuts a file, or makes an empty one.
     pub(crate) fn cut(&self, path: &Path, bytes: u64) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             power.truncate(path, bytes)?;
         }
@@ -137,7 +137,7 @@ impl Disk {
         at: u64,
         bytes: &[u8],
     ) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             power.write(_path, at, bytes)?;
         }
@@ -147,7 +147,7 @@ impl Disk {
     /// Gives a file a second name, where the file system knows such. A simulated disk does
     /// not: they count only where other processes are.
     pub(crate) fn link(&self, path: &Path, again: &Path) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if self.power.is_some() {
             return Ok(());
         }
@@ -159,7 +159,7 @@ impl Disk {
     }
 
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             power.remove(path)?;
         }
@@ -171,7 +171,7 @@ impl Disk {
 
     /// Makes the content of a file durable, through a handle on it.
     pub(crate) fn sync(&self, _path: &Path, file: &File) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             return power.sync(_path);
         }
@@ -180,7 +180,7 @@ impl Disk {
 
     /// Makes names in a directory durable.
     pub(crate) fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some(power) = &self.power {
             return power.sync_dir();
         }
@@ -190,7 +190,7 @@ impl Disk {
 
 impl NewFile {
     pub(crate) fn sync(&self) -> io::Result<()> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some((power, path)) = &self.simulated {
             return power.sync(path);
         }
@@ -200,7 +200,7 @@ impl NewFile {
 
 impl Write for NewFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if let Some((power, path)) = &self.simulated {
             power.write(path, self.at, bytes)?;
             self.file.write_all(bytes)?;

@@ -42,7 +42,7 @@ mod overlay;
 mod page;
 mod plan;
 mod position;
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 pub mod simulation;
 
 mod snapshot;

@@ -137,9 +137,9 @@ pub(crate) fn write_marker(
     options: &Options,
 ) -> Result<(), PagesError> {
     let path = dir.join(MARKER);
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     let durable = !options.faults.skip_marker_sync;
-    #[cfg(not(feature = "simulation"))]
+    #[cfg(not(any(debug_assertions, feature = "simulation")))]
     let durable = true;
     let replaced = options.disk.replace(&path, &marker.encode(), durable);
     replaced.map_err(PagesError::io("write", &path))

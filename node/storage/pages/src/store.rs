@@ -42,7 +42,7 @@ pub struct Options {
     /// Where the files are.
     pub disk: Disk,
     /// Steps to leave out, to see that tests notice.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     pub faults: Faults,
 }
 
@@ -56,7 +56,7 @@ impl Default for Options {
             checksums: Arc::default(),
             short_checkpoints: Arc::default(),
             disk: Disk::system(),
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             faults: Faults::default(),
         }
     }
@@ -251,12 +251,12 @@ impl PageStore {
         }
     }
 
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     pub(crate) fn faults(&self) -> Faults {
         self.options.faults
     }
 
-    #[cfg(not(feature = "simulation"))]
+    #[cfg(not(any(debug_assertions, feature = "simulation")))]
     pub(crate) fn faults(&self) -> Faults {
         Faults::default()
     }

@@ -29,10 +29,10 @@ pub struct ShardConfig {
     /// What is bounded, and by how much.
     pub limits: Limits,
     /// The disk under `dir`.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     pub disk: rung_pages::Disk,
     /// Steps to leave out, to see that tests notice.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     pub faults: Faults,
 }
 
@@ -49,16 +49,16 @@ impl ShardConfig {
             number: 0,
             role: Role::Db,
             limits: Limits::default(),
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             disk: rung_pages::Disk::system(),
-            #[cfg(feature = "simulation")]
+            #[cfg(any(debug_assertions, feature = "simulation"))]
             faults: Faults::default(),
         }
     }
 }
 
 /// Steps that tests leave out on purpose, and delays that they bring about.
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Faults {
     /// Those of the pages.
@@ -78,17 +78,17 @@ pub struct Faults {
 impl ShardConfig {
     /// Whether tests want drafts to be kept whatever they come to.
     pub(crate) fn skips_validation(&self) -> bool {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         return self.faults.skip_validation;
-        #[cfg(not(feature = "simulation"))]
+        #[cfg(not(any(debug_assertions, feature = "simulation")))]
         false
     }
 
     /// Whether tests want nothing to be claimed.
     pub(crate) fn ignores_claims(&self) -> bool {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         return self.faults.ignore_claims;
-        #[cfg(not(feature = "simulation"))]
+        #[cfg(not(any(debug_assertions, feature = "simulation")))]
         false
     }
 }

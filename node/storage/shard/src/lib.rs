@@ -65,7 +65,7 @@ mod writes;
 
 pub use archive::{LoggedEntries, LoggedEntry};
 pub use cancel::Cancel;
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 pub use config::Faults;
 pub use config::{First, Limits, ShardConfig};
 pub use directory::{Copy, Database, Directory, ShardPlace};

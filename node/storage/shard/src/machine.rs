@@ -38,7 +38,7 @@ impl Machine {
 
     /// Whether an entry reached the log in the term that it was executed in.
     fn is_of_its_term(&self, epoch: u64, entry: &Committed) -> bool {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if self.0.config.faults.ignore_epoch {
             return true;
         }

@@ -134,7 +134,7 @@ impl Core {
             Ok(Some(captured)) => {
                 self.note_load(&store.load());
                 self.counts.batches.fetch_add(1, Ordering::Relaxed);
-                #[cfg(feature = "simulation")]
+                #[cfg(any(debug_assertions, feature = "simulation"))]
                 self.acknowledge_early(&captured.position, &mut waiting);
                 // What was deferred is deferred until it is a batch, so that nobody who
                 // saw it finds in between that nothing is in flight.
@@ -180,7 +180,7 @@ impl Core {
     }
 
     /// What a test must notice.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     fn acknowledge_early(&self, position: &Position, waiting: &mut Vec<Waiting>) {
         if self.config.faults.acknowledge_early {
             waiting.drain(..).for_each(|waiting| (waiting.answer)(Ok(self.token(position))));

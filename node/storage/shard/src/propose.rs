@@ -57,7 +57,7 @@ pub(crate) async fn propose_all(core: Arc<Core>, group: Group) {
             Some(proposed) = under_way.next(), if !under_way.is_empty() => note(&core, proposed),
             proposal = proposals.next(), if under_way.len() < UNDER_WAY => {
                 let Some(proposal) = proposal else { return };
-                #[cfg(feature = "simulation")]
+                #[cfg(any(debug_assertions, feature = "simulation"))]
                 linger(&core, &proposal).await;
                 if proposal.is_one_of_many {
                     make_way(&core, &group, &mut under_way).await;
@@ -171,7 +171,7 @@ async fn wait_for_commits(core: &Arc<Core>) {
 }
 
 /// What a busy machine does now and then: the task does not run for a while.
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 async fn linger(core: &Core, proposal: &Proposal) {
     let pause = core.config.faults.slow_proposals;
     if !pause.is_zero() && proposal.position.sequence.is_multiple_of(5) {

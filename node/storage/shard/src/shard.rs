@@ -588,9 +588,9 @@ fn open_core(config: ShardConfig) -> Result<Arc<Core>, OpenError> {
         checkpoint_bytes: config.limits.checkpoint_bytes,
         checksums: Arc::clone(&config.checksums),
         short_checkpoints: Arc::clone(&config.short_checkpoints),
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         disk: config.disk.clone(),
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         faults: config.faults.pages,
         ..Options::default()
     };

@@ -40,7 +40,7 @@ pub use server::cancel::{cancel, may_cancel};
 pub use server::cluster::{Cluster, Connection};
 pub use server::home::Home;
 pub use server::install::{Installation, OLDEST, installed};
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 pub use server::mistakes::{Mistake, mistake};
 pub use server::probe::{PROBE, Probe};
 pub use server::schema_version::{HAS_VERSION, INSTALL_SCHEMA_VERSION, VERSION};

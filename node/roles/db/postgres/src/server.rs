@@ -9,7 +9,7 @@ pub mod extensions;
 pub mod former;
 pub mod home;
 pub mod install;
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 pub mod mistakes;
 pub mod place;
 pub mod probe;

@@ -5,7 +5,7 @@
 
 mod error;
 mod file_store;
-#[cfg(feature = "memory")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 pub mod memory;
 mod types;
 

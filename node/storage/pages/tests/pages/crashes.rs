@@ -2,7 +2,7 @@
 //!
 //! One copy is on a simulated disk, the other, which is its judge, is not. They
 //! share a log that loses nothing. `RUNG_SEEDS=5000 cargo test -p rung-pages
-//! --release crashes` runs as many seeds; `RUNG_SEED=7` runs that one.
+//! --release --features simulation crashes` runs as many seeds; `RUNG_SEED=7` runs that one.
 
 use std::collections::HashMap;
 use std::io::Read;

@@ -15,16 +15,18 @@ fn machine(dir: &Path, skip_parent_check: bool) -> Machine {
 
 fn machine_that(dir: &Path, skip_parent_check: bool, ignore_epoch: bool) -> Machine {
     let options = Options {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         faults: rung_pages::Faults { skip_parent_check, ..Default::default() },
         ..Options::default()
     };
-    assert!(cfg!(feature = "simulation") || !(skip_parent_check || ignore_epoch));
+    assert!(
+        cfg!(any(debug_assertions, feature = "simulation")) || !(skip_parent_check || ignore_epoch)
+    );
     let store = PageStore::open(dir, options).unwrap();
     let group = GroupConfig::new(GroupId(1), "test");
-    #[cfg_attr(not(feature = "simulation"), expect(unused_mut))]
+    #[cfg_attr(not(any(debug_assertions, feature = "simulation")), expect(unused_mut))]
     let mut config = ShardConfig::new(dir.to_owned(), group, NodeId(1));
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     {
         config.faults.ignore_epoch = ignore_epoch;
     }
@@ -77,7 +79,7 @@ fn an_entry_of_an_earlier_epoch_is_passed_over() {
     assert_eq!(in_later_terms(false), [APPLIED, APPLIED, SKIPPED, SKIPPED]);
 }
 
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 #[test]
 fn an_epoch_that_is_ignored_is_noticed() {
     // The test above would fail.
@@ -102,7 +104,7 @@ fn an_entry_with_another_parent_is_passed_over() {
     assert_eq!(after_a_barrier(false).unwrap(), [SKIPPED]);
 }
 
-#[cfg(feature = "simulation")]
+#[cfg(any(debug_assertions, feature = "simulation"))]
 #[test]
 fn a_parent_that_is_not_checked_is_noticed() {
     // The test above would fail.

@@ -97,7 +97,7 @@ pub async fn rewind(home: &Home, term: &Term, silence: Duration) -> Result<(), E
 
 /// Before the primary's first checkpoint on its timeline, `pg_rewind` wrongly finds nothing to do.
 async fn wait_for_checkpoint(home: &Home, timeline: u32) -> Result<(), Problem> {
-    #[cfg(feature = "simulation")]
+    #[cfg(any(debug_assertions, feature = "simulation"))]
     if crate::server::mistakes::makes(home, crate::server::mistakes::Mistake::RewindsAtOnce) {
         return Ok(());
     }

@@ -66,7 +66,7 @@ impl Home {
     /// Gives the numbers between two timelines to others, so that the server takes the next
     /// one.
     pub(crate) fn take_timelines(&self, from: u32, to: u32) -> Result<(), Problem> {
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         if crate::server::mistakes::makes(self, crate::server::mistakes::Mistake::TakesAnyTimeline)
         {
             return Ok(());

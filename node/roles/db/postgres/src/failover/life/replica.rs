@@ -164,7 +164,7 @@ impl Life {
         self.stand_by().await?;
         let Some(place) = self.place().await? else { return Ok(Some(Repair::Rebuild)) };
         let may_follow = ledger.may_follow(place);
-        #[cfg(feature = "simulation")]
+        #[cfg(any(debug_assertions, feature = "simulation"))]
         let may_follow = may_follow
             || crate::server::mistakes::makes(&home, crate::server::mistakes::Mistake::KeepsAll);
         if !may_follow {
