@@ -2,20 +2,18 @@
 # Builds the `dev` profile so that the demo and the tests share all compiled crates.
 #
 #   scripts/ci/build.sh demo          the programs of `scripts/launch.sh demo`, in target/demo
-#   scripts/ci/build.sh ARGUMENT...   the targets that these arguments of `cargo build` select
+#   scripts/ci/build.sh ARGUMENT...   runs cargo with these arguments
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 target=${CARGO_TARGET_DIR:-target}
 
-# Incremental data costs time and gigabytes, but changing the mode compiles every crate again.
-compgen -G "$target/debug/incremental/*" >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 # Huge pages spare rustc, which uses jemalloc, most of its page faults.
 if [ -d /sys/kernel/mm/transparent_hugepage ]; then
     export MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always}
 fi
 
-# Cargo selects the same features only for the whole workspace, and only with some test target.
-[ "${1:-}" = demo ] || exec cargo build --workspace "$@"
+[ "${1:-}" = demo ] || exec cargo "$@"
 programs=(rungd ctl photos hello)
-cargo build --workspace "${programs[@]/#/--bin=}" --test priority
+# `--workspace` includes tests/features, which selects the same features as the tests.
+cargo build --workspace "${programs[@]/#/--bin=}"
 install -Ds -t "$target/demo" "${programs[@]/#/$target/debug/}"

@@ -17,20 +17,16 @@ mapfile -t shell < <(files sh)
 mapfile -t python < <(files py)
 shellcheck .ci/run scripts/packaging/{rung-setup,postinst,prerm,postrm} "${shell[@]}" || status=1
 ruff check --quiet --no-cache "${python[@]}" || status=1
-for file in "${python[@]}"; do
-    case /$file in */tests/* | */test_*.py) continue ;; esac
-    # One at a time, because programs in different folders may have the same name.
-    mypy --strict --follow-imports silent --no-error-summary --cache-dir target/mypy "$file" ||
-        status=1
-done
+mapfile -t typed < <(files py | grep -vE '(^|/)(tests/|test_[^/]*$)')
+mypy --strict --follow-imports silent --no-error-summary --cache-dir target/mypy "${typed[@]}" || status=1
 
 if [ "${1:-}" != scripts ]; then
     scripts/ci/check-dependencies.sh || status=1
     cargo fmt --all --check || status=1
-    cargo clippy --workspace --all-targets --features rung-fuzz/targets --quiet -- -D warnings ||
+    scripts/ci/build.sh clippy --workspace --all-targets --features rung-fuzz/targets --quiet -- -D warnings ||
         status=1
     # `--all-targets` leaves this one out.
-    cargo clippy --workspace --test cluster --features rung-fuzz/targets --quiet -- -D warnings ||
+    scripts/ci/build.sh clippy --workspace --test cluster --features rung-fuzz/targets --quiet -- -D warnings ||
         status=1
 fi
 exit "$status"
