@@ -7,6 +7,8 @@
 #   RUNG_BIN=DIR       uses the programs in DIR instead of building them
 #
 # Nodes listen on 127.0.0.61 and the addresses after it; everything is gone afterwards.
+
+# test: slice, exclusive; control::journey --short --page target/journey.html
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

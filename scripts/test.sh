@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
 # Builds Rung and runs its tests. See docs/how-to/run-the-tests.md.
 #
-#   scripts/test.sh                     unit tests, simulations and a failover of every store
-#   scripts/test.sh ci                  the linters, the large suites, and a slice of the other cluster tests
-#   scripts/test.sh clusters [PATTERN]  the cluster tests, or those that match, at their quick sizes
-#   scripts/test.sh long [PATTERN]      all jobs, or those that match, with larger sizes and a random seed
-#   scripts/test.sh citus               the tests that need the Citus extension, which must be installed
-#   scripts/test.sh server [PART...]    the Debian package on emulated servers, as root
+#   scripts/test.sh                        unit tests, simulations and a failover of every store
+#   scripts/test.sh ci                     also the linters, the large suites, and more cluster tests
+#   scripts/test.sh clusters [SUBJECT...]  cluster tests at their quick sizes
+#   scripts/test.sh long [SUBJECT...]      all jobs, with larger sizes and a random seed
+#   scripts/test.sh citus                  the tests that need the Citus extension, which must be installed
+#   scripts/test.sh server [PART...]       the Debian package on emulated servers, as root
+#
+# A SUBJECT is a folder of tests/tests/cluster, or a regular expression for job names.
+# With --list after the first argument, the jobs are only printed.
 set -euo pipefail
 exec </dev/null
 [ -z "${RUNG_RELEASED:-}" ] || RUNG_RELEASED=$(realpath -m "$RUNG_RELEASED")
@@ -18,8 +21,11 @@ export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-auto}
 export PYTHONDONTWRITEBYTECODE=1
 [ "${1:-}" != server ] || exec python3 tests/server/main.py "${@:2}"
 unset RUNG_DATA RUNG_BIN RUNG_LOG
-# The linters and doc tests must compile in the same mode as scripts/ci/build.sh.
-compgen -G 'target/debug/incremental/*' >/dev/null || export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
+# A fresh clone in CI is built only once. In a working tree, changing the mode would rebuild every crate.
+if [ "${CI:-}" = true ]; then
+    if compgen -G 'target/debug/incremental/*' >/dev/null; then incremental=1; else incremental=0; fi
+    export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-$incremental}
+fi
 
 case ${1:-} in
     '' | ci | clusters | citus) ;;
@@ -33,22 +39,5 @@ esac
 export RUNG_TEST_SEED=${RUNG_TEST_SEED:-0}
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RUNG_TEST_SEED}
 
-step() { printf '\n== %s (after %s s)\n' "$1" "$SECONDS"; }
-
-step "build, and install missing tools"
-mkdir -p target
 scripts/ci/install-test-tools.sh compiler
-scripts/ci/install-test-tools.sh >target/install.log 2>&1 &
-installer=$!
-build() { scripts/ci/build.sh --message-format json-render-diagnostics "$@"; }
-status=0
-# `--tests` leaves out the cluster tests, and overrides `--test`.
-{ build --bins --tests && build --test cluster; } >target/test-artifacts.json || status=$?
-wait "$installer" || { cat target/install.log; exit 1; }
-[ "$status" = 0 ] || exit "$status"
-
-step "tests, with RUNG_TEST_SEED=$RUNG_TEST_SEED"
-python3 scripts/ci/run_tests.py target/test-artifacts.json "${1:-default}" "${2:-}" || status=$?
-if [ "$status" = 0 ]; then result=Passed; else result=FAILED; fi
-printf '\n%s after %s s, with RUNG_TEST_SEED=%s\n' "$result" "$SECONDS" "$RUNG_TEST_SEED"
-exit "$status"
+exec python3 scripts/ci/run_tests.py "${1:-default}" "${@:2}"

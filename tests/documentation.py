@@ -1,5 +1,7 @@
 """Checks the links, anchors, paths and test names in all Markdown files."""
 
+# test: default; documentation
+
 import os
 import re
 import unittest
@@ -112,9 +114,9 @@ class Documentation(unittest.TestCase):
         self.assertGreater(len(named), 10)
         self.assert_none([f"no test {name}" for name in named if name not in tests])
 
-    def test_each_invariant_has_a_test_in_the_default_tier(self):
+    def test_each_invariant_has_a_test_that_ci_runs(self):
         sources = "\n".join(path.read_text() for path in FILES if path.suffix == ".rs")
-        ignored = set(re.findall(r"#\[ignore.*\s+fn (\w+)", sources))
+        ignored = set(re.findall(r"(?:#\[ignore|// test: (?:long|citus).*\n).*\s+fn (\w+)", sources))
         problems = []
         for row in (ROOT / "docs/design/invariants.md").read_text().splitlines():
             cell = row.rpartition(" | ")[2]

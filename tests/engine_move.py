@@ -6,6 +6,9 @@ Each fault disturbs one attempt. The last attempt must succeed, and its final ba
 exactly the transactions that the embedded engine committed.
 """
 
+# test: slice; postgres::engine_move cancel kill-pause
+# test: long; postgres::engine_move_faults --mib 64 migrate kill-copy kill-indexes kill-verify kill-catch-up kill-switch
+
 import argparse
 import contextlib
 import json

@@ -3,6 +3,8 @@
     PYTHONPATH=scripts/bench python3 tests/engine_move_rollback.py
 """
 
+# test: long; postgres::engine_move_faults_in_the_pause
+
 import contextlib
 import json
 import os

@@ -3,6 +3,8 @@
 RUNG_BIN and the network are as in quick_start.py.
 """
 
+# test: ci; control::how_to
+
 import os
 import re
 import sys

@@ -4,6 +4,8 @@ RUNG_BIN stands in for the demo build. Root gets a private network; for other us
 127.0.0.11 to 127.0.0.15 must be free.
 """
 
+# test: ci; control::quick_start
+
 import contextlib
 import os
 import re

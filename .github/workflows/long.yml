@@ -14,7 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         # Together, these match every job once.
-        jobs: ["^(?!cluster )", "^cluster [a-c]", "^cluster d", "^cluster [e-q]", "^cluster [^a-q]"]
+        jobs: ["^(?!cluster )", "^cluster [a-c]", "^cluster [d-e]", "^cluster [f-q]", "^cluster [^a-q]"]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
@@ -30,7 +30,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - name: Build the earlier releases
         run: |
-          for commit in 84f727e a995d0c d8a6cfd 80ff9a4 57c453e 836f876; do
+          for commit in 84f727e a995d0c d8a6cfd 80ff9a4 57c453e 836f876 a49e54a; do
             scripts/ci/build-release.sh "$commit"
           done
           rm -r target/release-builds

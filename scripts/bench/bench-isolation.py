@@ -8,6 +8,8 @@ or if a node grows by more than 1 GiB. It needs PostgreSQL, and the Python packa
 and redis, which scripts/test.sh installs in target/test-clients/python.
 """
 
+# test: slice; traffic::isolation --downloads 150 --websockets 100 --requests 10
+
 import argparse
 import http.client
 import resource

@@ -4,6 +4,8 @@
 #   scripts/ci/fuzz.sh [SECONDS] [TARGET...]   fuzz each target for so long (120)
 #   scripts/ci/fuzz.sh replay [TARGET...]      run every kept input once
 #   scripts/ci/fuzz.sh keep [TARGET...]        keep what the last runs found of use
+
+# test: long; fuzz_corpus replay
 set -eu
 cd "$(dirname "$0")/../../tests/fuzz"
 

@@ -43,7 +43,6 @@ install_tools() {
     local service missing=()
     have curl || missing+=(curl)
     have dig || missing+=(bind9-dnsutils)
-    have python3 || missing+=(python3)
     have setpriv || missing+=(util-linux)
     have buildah || missing+=(buildah)
     have openssl || missing+=(openssl)
@@ -205,6 +204,7 @@ install_postgres_17() {
 
 install_compiler() {
     have cc || install_packages gcc
+    have python3 || install_packages python3
     have cargo || die "cargo is not installed; install Rust 1.95 or newer, for example with rustup"
     cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
     cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"

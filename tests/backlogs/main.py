@@ -4,6 +4,9 @@ BullMQ and pg-boss run by default. RUNG_TEST_LONG=1 runs all six libraries, with
 The SQL queries are taken from the manual.
 """
 
+# test: ci; workers::backlog_libraries Libraries
+# test: slice; workers::backlog_sources Sources
+
 import json
 import os
 import re

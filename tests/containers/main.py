@@ -3,6 +3,13 @@
     RUNG_BIN=target/debug PYTHONPATH=scripts/bench tests/containers/main.py PART
 """
 
+# test: ci, slow; containers::compose compose
+# test: ci; containers::network network
+# test: slice; containers::hosts hosts
+# test: slice; containers::podman podman
+# test: slice; containers::upgrade upgrade
+# test: long; containers::forms forms
+
 import os
 import sys
 import tempfile

@@ -3,6 +3,14 @@
     PYTHONPATH=scripts/bench target/test-clients/python/bin/python tests/differential/main.py pooled
 """
 
+# test: slice; postgres::differential::short pooled-transactions --statements 1500
+# test: long; postgres::differential::pooled pooled
+# test: long; postgres::differential::replicas replicas
+# test: long; postgres::differential::pooled_replicas pooled-replicas
+# test: long; postgres::differential::transactions transactions
+# test: long; postgres::differential::pooled_transactions pooled-transactions
+# test: citus; postgres::differential::sharded sharded
+
 import argparse
 import collections
 import contextlib

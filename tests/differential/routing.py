@@ -3,6 +3,8 @@
     PYTHONPATH=scripts/bench target/test-clients/python/bin/python tests/differential/routing.py
 """
 
+# test: slice; postgres::differential::routing
+
 import collections
 import json
 import os

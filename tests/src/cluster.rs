@@ -47,7 +47,7 @@ pub fn binaries() -> PathBuf {
         let there = built.join(name).exists();
         assert!(
             there,
-            "{name} is not in {}: run `cargo build --workspace --bins --tests`",
+            "{name} is not in {}: run `cargo build`",
             built.display()
         );
     }

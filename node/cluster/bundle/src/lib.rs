@@ -12,6 +12,8 @@
 //! This crate neither moves bundles between nodes nor runs them. Everything in
 //! it blocks on the disk: call it from a thread that may.
 
+// test: ci; ::scripts::
+
 pub mod archive;
 pub mod build;
 pub mod env_file;

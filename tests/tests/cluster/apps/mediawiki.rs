@@ -90,8 +90,8 @@ fn wait_for_failover(cluster: &Cluster) {
     });
 }
 
+// test: long
 #[test]
-#[ignore = "deploys 280 MB twice: scripts/test.sh long"]
 fn a_wiki_is_installed_once_and_edited_on_two_instances() {
     if !installed("mediawiki").exists() {
         return skip("MediaWiki is not downloaded; scripts/test.sh long does it");

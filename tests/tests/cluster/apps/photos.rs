@@ -90,8 +90,8 @@ impl Surfer {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn nobody_is_logged_out_when_web_processes_and_the_primary_die() {
     let mut cluster = Cluster::builder().nodes(4).alone().start();
     cluster.deploy_photos();
@@ -159,8 +159,8 @@ fn nobody_is_logged_out_when_web_processes_and_the_primary_die() {
     cluster.wait_serving("photos", 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_document_put_through_one_node_is_read_through_another() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_photos();
@@ -189,8 +189,8 @@ fn a_document_put_through_one_node_is_read_through_another() {
     assert_eq!(level.expect(0).stdout, "current\n");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn photos_in_the_database_stay_readable_when_the_app_gets_a_bucket() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_photos_with(|manifest| manifest.replace("[files]\n", ""));

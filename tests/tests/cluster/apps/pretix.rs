@@ -46,8 +46,8 @@ fn create_admin(cluster: &Cluster) {
     ctl(cluster, &arguments).saying("Superuser created successfully");
 }
 
+// test: long
 #[test]
-#[ignore = "installs pretix from PyPI: scripts/test.sh long"]
 fn a_ticket_is_ordered_through_the_worker_and_the_cron_job_runs() {
     let cluster = Cluster::builder().nodes(3).start();
     let smtp_host = cluster.ip("n1");

@@ -25,8 +25,8 @@ fn deploy(cluster: &Cluster) {
     cluster.ctl(&["deploy", &folder]).expect(0);
 }
 
+// test: ci
 #[test]
-#[ignore = "long"]
 fn all_processes_of_the_python_example_have_the_same_notes() {
     let mut python = Command::new("/usr/bin/python3");
     if run(python.args(["-c", "import psycopg"]), SOON).code != 0 {

@@ -16,8 +16,8 @@ fn client_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
 }
 
+// test: long
 #[test]
-#[ignore = "installs Unleash from npm: scripts/test.sh long"]
 fn a_flag_is_created_and_read_on_two_instances() {
     let cluster = Cluster::builder().nodes(3).start();
     let secrets = cluster.dir().join("flags.env");

@@ -101,6 +101,7 @@ fn kill(cluster: &mut Cluster, killed: &str, witness: &str) {
     });
 }
 
+// test: slice, slow
 #[test]
 fn a_site_is_deployed_and_its_editors_go_on_when_the_primary_dies() {
     if !installed("wagtail").exists() {

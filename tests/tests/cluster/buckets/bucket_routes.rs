@@ -114,8 +114,8 @@ fn uploads_are_static_files(client: &Client<'_>) {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_bucket_is_served_on_its_domain_and_as_static_files() {
     let mut cluster = Cluster::builder().nodes(1).start();
     // The release command of the first deploy already reaches the bucket by its domain.

@@ -334,6 +334,7 @@ impl Comparison {
     }
 }
 
+// test: slice
 #[test]
 fn a_shared_directory_behaves_like_a_local_one() {
     let scale: u64 = std::env::var("RUNG_ORACLE_SCALE").map_or(1, |it| it.parse().unwrap());

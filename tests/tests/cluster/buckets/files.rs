@@ -72,8 +72,8 @@ fn handle_hostile_keys(cluster: &Cluster) {
     assert!(!cluster.dir().join("escaped").exists());
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn ctl_manages_the_objects_of_a_bucket_until_the_app_is_removed() {
     let mut cluster = Cluster::builder().nodes(1).start();
     deploy(&mut cluster);

@@ -5,6 +5,7 @@ use rung_test_support::{size, skipped};
 use rung_tests::files_attack::{FilesAttack, schedule};
 use rung_tests::namespaces::missing;
 
+// test: default
 #[test]
 fn no_acknowledged_object_is_lost_mixed_or_resurrected_and_garbage_is_collected() {
     if skipped(missing()) {

@@ -29,8 +29,8 @@ fn contents(number: usize) -> Vec<u8> {
     vec![number as u8; 5000 + number * 100_000]
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_move_and_a_drain_finish_only_when_the_blobs_have_arrived() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let web = "\n[files]\nreplicas = 0";

@@ -8,8 +8,8 @@ use rung_tests::clients::{missing, run_on_bucket};
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually};
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn boto3_django_storages_the_javascript_sdk_and_rclone_work() {
     if skipped(missing()) {
         return;

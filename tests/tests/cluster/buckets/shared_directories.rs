@@ -70,8 +70,8 @@ fn deploy(cluster: &Cluster, folder: &Path, shipped: &str) {
     cluster.wait_healthy("notes", 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn instances_runs_and_releases_share_files_and_the_doctor_reports_others() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();

@@ -60,6 +60,7 @@ fn check_embedded_database(cluster: &Cluster) {
     assert_eq!(query(ITEMS), "500|156562.50|2026-01-01 00:00:00");
 }
 
+// test: ci
 #[test]
 fn data_of_84f727e_opens() {
     let cluster = open("84f727e");
@@ -73,6 +74,7 @@ fn cannot_open_postgres() -> bool {
         || skipped((!rustix::process::geteuid().is_root()).then_some(needs_root))
 }
 
+// test: ci
 #[test]
 fn data_of_a995d0c_opens() {
     if !cannot_open_postgres() {
@@ -80,6 +82,7 @@ fn data_of_a995d0c_opens() {
     }
 }
 
+// test: ci
 #[test]
 fn data_of_d8a6cfd_opens() {
     if !cannot_open_postgres() {
@@ -87,16 +90,19 @@ fn data_of_d8a6cfd_opens() {
     }
 }
 
+// test: ci
 #[test]
 fn data_of_80ff9a4_opens() {
     check_with_volume("80ff9a4");
 }
 
+// test: ci
 #[test]
 fn data_of_57c453e_opens() {
     check_with_volume("57c453e");
 }
 
+// test: ci
 #[test]
 fn data_of_836f876_opens() {
     check_with_volume("836f876");

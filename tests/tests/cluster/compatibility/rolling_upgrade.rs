@@ -94,8 +94,8 @@ fn stops_at_the_first_node(cluster: &Cluster) {
     cluster.wait_serving(DATABASE, 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_broken_binary_stops_at_the_first_node_and_a_good_one_fails_no_request() {
     let mut cluster = Cluster::builder().nodes(3).start();
     // With a single instance, the site stays up only if it moves before each restart.

@@ -54,8 +54,8 @@ pub fn programs(released: &Path, to: &Path) {
     }
 }
 
+// test: long, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
     [FIRST, SECOND, THIRD, FOURTH, FIFTH, LATEST].into_iter().for_each(open_data_of);
@@ -107,8 +107,8 @@ fn restart_with(cluster: &mut Cluster, node: &str, programs: &Path) {
     cluster.wait_serving(DATABASE, 2);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
     let Some(released) = released(FIRST) else { return };
     let (mut cluster, old) = start_released(&released);
@@ -178,8 +178,8 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
     cluster.wait_settled();
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
     let Some(released) = released(SECOND) else { return };
     let (mut cluster, old) = start_released(&released);
@@ -215,8 +215,8 @@ fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
     }
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
     const BATCH: u64 = 1_000;
     let Some(released) = released(SECOND) else { return };
@@ -264,21 +264,21 @@ fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
 }
 
 /// `scripts/ci/run_tests.py` selects this test by its name.
+// test: ci, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh"]
 fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
     upgrade_with_every_store(LATEST, 1);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn a_held_upgrade_is_undone_and_repeated_with_every_store_in_use() {
     upgrade_with_every_store(FIFTH, 3);
 }
 
 /// The clients and checkers of `db-attack` and `queue-attack`. Each killed node returns upgraded.
+// test: slice, slow
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn histories_and_jobs_survive_failovers_between_versions() {
     let Some(released) = released(LATEST) else { return };
     let (mut cluster, _) = start_released(&released);

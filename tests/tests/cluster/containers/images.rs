@@ -67,8 +67,8 @@ fn visit(cluster: &Cluster, expected: &str) -> String {
     })
 }
 
+// test: slice, containers
 #[test]
-#[ignore = "long"]
 fn a_debian_image_serves_requests_and_reaches_its_database() {
     let Some(postgres) = postgres_bin() else {
         return skip("psql is not installed; it is Debian's postgresql-client");
@@ -120,8 +120,8 @@ fn a_debian_image_serves_requests_and_reaches_its_database() {
     assert_ne!(visit(&cluster, "it's $me registry"), "it's $me registry 1\n");
 }
 
+// test: slice, containers
 #[test]
-#[ignore = "long"]
 fn an_image_without_a_shell_runs_plain_commands() {
     let cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.dir().join("bare");

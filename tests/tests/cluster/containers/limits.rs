@@ -43,8 +43,8 @@ fn wait_for_offender(cluster: &Cluster, what: &str, condition: impl Fn(&Instance
     eventually(what, SOON, || cluster.healthy("offender").iter().any(&condition));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_that_spins_leaks_or_forks_is_contained() {
     let Some(mut cluster) = one_node_as_root() else { return };
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });
@@ -82,8 +82,8 @@ fn an_app_that_spins_leaks_or_forks_is_contained() {
     assert_eq!(cluster.healthy("hello")[0].restarts, 0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn two_instances_with_a_fixed_port_on_all_addresses_share_a_node() {
     let Some(mut cluster) = one_node_as_root() else { return };
     let command = "HOST=0.0.0.0 PORT=3963 exec ./hello";
@@ -109,6 +109,7 @@ fn allocate(cluster: &Cluster, megabytes: u32, pause_seconds: f64) -> Run {
     query(cluster, &format!("SELECT cardinality(array_agg({value})) FROM {rows}"))
 }
 
+// test: slice
 #[test]
 fn a_build_or_query_that_exhausts_the_nodes_memory_fails_alone() {
     let Some(mut cluster) = one_node_as_root() else { return };
@@ -134,8 +135,8 @@ fn a_build_or_query_that_exhausts_the_nodes_memory_fails_alone() {
     assert_eq!(cluster.healthy("hello")[0].restarts, 0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_limits_of_a_database_change_and_stop_a_query_without_a_restart() {
     let Some(mut cluster) = one_node_as_root() else { return };
     let with = |web| Hello { instances: 1, web, ..Hello::default() };

@@ -42,6 +42,7 @@ fn deploy(cluster: &mut Cluster, name: &str, sandbox: bool, rest: &str) {
     assert!(!deployed.says("sandbox is not enforced"), "{}", deployed.stderr);
 }
 
+// test: slice
 #[test]
 fn a_sandboxed_app_shares_only_the_services_that_it_names() {
     if skipped(namespaces::missing()) {
@@ -76,8 +77,8 @@ fn a_sandboxed_app_shares_only_the_services_that_it_names() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_token_that_requires_the_sandbox_runs_no_code_outside_it() {
     if skipped(namespaces::missing()) {
         return;
@@ -116,6 +117,7 @@ fn a_token_that_requires_the_sandbox_runs_no_code_outside_it() {
     ctl("rollback shop --to 2").expect(0);
 }
 
+// test: slice
 #[test]
 fn a_sandbox_that_cannot_be_enforced_is_reported_and_refused_if_required() {
     if skipped(namespaces::missing()) {

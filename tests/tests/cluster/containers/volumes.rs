@@ -92,8 +92,8 @@ fn home(cluster: &Cluster) -> String {
     until("the app is healthy", SOON, || cluster.healthy("diary").pop()).node
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_volume_outlives_deploys_and_its_app_and_is_never_recreated_empty() {
     let mut cluster = Cluster::builder().nodes(1).start();
     deploy(&cluster, "first\n");
@@ -119,8 +119,8 @@ fn a_volume_outlives_deploys_and_its_app_and_is_never_recreated_empty() {
     eventually("the volume is deleted", SOON, || generations(&cluster, "n1").is_empty());
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_backup_is_one_instant_and_survives_damage_pruning_and_the_loss_of_the_cluster() {
     let mut cluster = Cluster::builder().nodes(1).start();
     deploy(&cluster, "");
@@ -152,8 +152,8 @@ fn a_backup_is_one_instant_and_survives_damage_pruning_and_the_loss_of_the_clust
     assert_eq!(get(&cluster, "/"), rows);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_interrupted_drain_loses_no_write_and_a_lost_node_needs_a_fenced_restore() {
     let mut cluster = Cluster::builder().nodes(4).start();
     cluster.ctl(&["node", "cordon", "n1"]).expect(0);
@@ -201,8 +201,8 @@ fn an_interrupted_drain_loses_no_write_and_a_lost_node_needs_a_fenced_restore() 
     assert!(fs::read(&counter).unwrap() == before, "the app ran on the replaced volume");
 }
 
+// test: slice, containers
 #[test]
-#[ignore = "long"]
 fn a_volume_in_an_image_starts_with_the_files_of_the_image() {
     let cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.dir().join("store");
@@ -220,8 +220,8 @@ fn a_volume_in_an_image_starts_with_the_files_of_the_image() {
     assert_eq!(log.stdout, "image\njob\n");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn files_outside_a_volume_stop_a_checked_deploy_and_are_adopted_before_the_release_command() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.dir().join("diary");
@@ -250,8 +250,8 @@ fn files_outside_a_volume_stop_a_checked_deploy_and_are_adopted_before_the_relea
     assert_eq!(get(&cluster, "/"), 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_volume_is_not_added_while_a_node_that_may_have_its_files_is_down() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let folder = cluster.dir().join("diary");

@@ -7,8 +7,8 @@ use rung_tests::{Cluster, eventually};
 
 const DATABASE: &str = "orders";
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_data_center_that_had_the_majorities_is_given_up_with_the_operators_word() {
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east", "east", "west"]).start();
     cluster.create_database(DATABASE, 2);
@@ -47,8 +47,8 @@ fn a_data_center_that_had_the_majorities_is_given_up_with_the_operators_word() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn links_are_cut_on_purpose_for_a_time_and_only_where_that_is_allowed() {
     let allowed = Cluster::builder().nodes(2).dcs(&["east", "west"]).argument("--simulate-links");
     let cluster = allowed.start();

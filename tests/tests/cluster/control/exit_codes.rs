@@ -6,6 +6,7 @@ use rung_api::{NodeState, OperationState};
 use rung_tests::Cluster;
 use rung_tests::app::Hello;
 
+// test: slice
 #[test]
 fn exit_codes_tell_what_came_of_a_change() {
     let mut cluster = Cluster::builder().nodes(1).start();
@@ -55,8 +56,8 @@ fn exit_codes_tell_what_came_of_a_change() {
     assert!(!nowhere.exists());
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_change_that_takes_longer_than_one_waits_goes_on() {
     let mut cluster = Cluster::builder().nodes(1).start();
     // The timeout must cover the submission, and the sleep the next two commands as well.
@@ -76,8 +77,8 @@ fn a_change_that_takes_longer_than_one_waits_goes_on() {
     cluster.ctl(&["explain", &id]).expect(0).saying("deploy");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn without_a_quorum_changes_are_refused_and_questions_answered() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_hello(&Hello::default());

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::voters::start_with_final_voters;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn five_nodes_form_a_cluster_spread_their_roles_and_serve_a_site() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
@@ -57,6 +57,7 @@ fn field_names(value: &Value) -> Vec<&str> {
 
 /// Scripts rely on these names: a change of this test is a change of the
 /// version.
+// test: slice
 #[test]
 fn the_status_in_json_has_the_documented_fields() {
     let mut cluster = Cluster::builder().nodes(1).start();

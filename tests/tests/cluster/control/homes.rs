@@ -35,8 +35,8 @@ fn gathered(cluster: &Cluster) -> String {
     })
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_home_moves_with_its_cache_and_returns_after_it_was_lost() {
     let builder = Cluster::builder().nodes(3).alone().dcs(&["east", "west", "north"]);
     let mut cluster = builder.argument("--simulate-links").start();

@@ -60,8 +60,8 @@ fn ctl_through_proxy(
     (ctl.join().unwrap().saying("the response was lost"), change)
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_change_is_made_once_whatever_is_lost() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.wait_settled();

@@ -5,6 +5,7 @@ use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
 use rung_tests::{Cluster, eventually};
 
+// test: slice
 #[test]
 fn removed_nodes_exit_when_they_reach_a_member_although_they_reach_each_other() {
     let mut cluster = Cluster::builder().nodes(4).start();

@@ -11,8 +11,8 @@ fn on_node(cluster: &Cluster, node: &str) -> usize {
     cluster.app("hello").web.instances.iter().filter(|instance| instance.node == node).count()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_drained_node_has_nothing_and_fails_no_request() {
     let mut cluster = Cluster::builder().alone().start();
     cluster.deploy_hello(&Hello { instances: 4, ..Hello::default() });
@@ -48,8 +48,8 @@ fn a_drained_node_has_nothing_and_fails_no_request() {
     cluster.ctl(&["node", "remove", &busy]).expect(5).saying("not-found");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
     let mut cluster = Cluster::builder().start();
     let free = cluster
@@ -69,8 +69,8 @@ fn a_cordoned_node_keeps_what_it_has_and_gets_nothing_new() {
     cluster.ctl(&["node", "uncordon", &free]).expect(0).saying("nothing to do");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn roles_are_pinned_by_hand_and_pins_are_kept() {
     let mut cluster = Cluster::builder().start();
     cluster.deploy_hello(&Hello::default());

@@ -94,8 +94,8 @@ fn with_leaders_killed(cluster: &mut Cluster, end: OperationState, change: &[&st
     assert!(!killed_at.is_empty(), "{change:?} was over before the leader could be killed");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_deploy_and_a_rollback_go_on_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, ..Hello::default() });
@@ -112,8 +112,8 @@ fn a_deploy_and_a_rollback_go_on_while_leaders_die_at_every_step() {
     cluster.wait_healthy("hello", 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_deploy_that_fails_is_undone_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello::default());
@@ -125,8 +125,8 @@ fn a_deploy_that_fails_is_undone_while_leaders_die_at_every_step() {
     cluster.wait_healthy("hello", 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_is_scaled_changed_and_removed_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, ..Hello::default() });
@@ -152,8 +152,8 @@ fn without_role(cluster: &Cluster, role: Role) -> String {
     free.expect("a node without the role").to_owned()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn instances_are_moved_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, ..Hello::default() });
@@ -167,8 +167,8 @@ fn instances_are_moved_while_leaders_die_at_every_step() {
     assert!(cluster.healthy("hello").iter().all(|instance| instance.node != on[0]));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn roles_are_added_moved_and_taken_while_leaders_die_at_every_step() {
     let mut cluster = started();
     let done = OperationState::Done;
@@ -183,8 +183,8 @@ fn roles_are_added_moved_and_taken_while_leaders_die_at_every_step() {
     assert!(!with_role(&cluster, Role::Lb).contains(&fourth));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_is_drained_and_removed_while_leaders_die_at_every_step() {
     let mut cluster = started();
     cluster.deploy_hello(&Hello { command: SLOW, instances: 5, ..Hello::default() });

@@ -13,8 +13,8 @@ fn psql(url: &str, sql: &str) -> Run {
     run(Command::new("psql").args(["-X", "-qAt", "-c", sql, url]), SOON)
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_primary_of_two_servers_serves_reads_alone_and_one_command_recovers_it() {
     let mut cluster = Cluster::builder().nodes(2).start();
     cluster.create_database(DATABASE, 1);
@@ -36,8 +36,8 @@ fn the_primary_of_two_servers_serves_reads_alone_and_one_command_recovers_it() {
     cluster.ctl(&recover).expect(0).saying("nothing to do");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn both_ends_of_a_cut_link_write_through_the_third_data_center() {
     let builder = Cluster::builder().nodes(3).dcs(&["east", "west", "north"]);
     let cluster = builder.argument("--simulate-links").start();

@@ -68,8 +68,8 @@ fn number(actor: &Value, field: &str) -> u64 {
     actor[field].as_u64().unwrap_or_else(|| panic!("{field} of {actor}"))
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_storm_of_requests_is_refused_by_the_leader_beyond_its_inbox_and_harms_no_node() {
     let cluster = start_with_final_voters(Cluster::builder());
     let (leader, voters) = (cluster.leader(), cluster.voters());
@@ -127,8 +127,8 @@ fn a_storm_of_requests_is_refused_by_the_leader_beyond_its_inbox_and_harms_no_no
     assert!(names.iter().all(|name| cluster.is_up(name)));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn concurrent_changes_of_different_resources_all_succeed() {
     let cluster = Cluster::builder().nodes(1).start();
     std::thread::scope(|scope| {

@@ -43,8 +43,8 @@ fn cut_off_the_leader(cluster: &mut Cluster, cut: Cut) {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_leader_that_is_cut_off_in_any_direction_is_replaced() {
     if skipped(missing()) {
         return;

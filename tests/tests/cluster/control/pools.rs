@@ -56,14 +56,14 @@ fn spread_promote_and_rebalance(engine: &str) {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn embedded_databases_are_spread_promoted_and_rebalanced() {
     spread_promote_and_rebalance("embedded");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn postgresql_databases_are_spread_promoted_and_rebalanced() {
     if skipped(postgres::missing()) {
         return;

@@ -375,6 +375,7 @@ impl Site {
     }
 }
 
+// test: slice
 #[test]
 fn the_cluster_converges_and_loses_no_write_under_random_overlapping_operations() {
     if skipped(postgres::missing()) {

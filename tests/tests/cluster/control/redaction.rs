@@ -23,6 +23,7 @@ const DISCARDED_KEY: &str = "discarded-4f9a1c77e2";
 const REPLACED_KEY: &str = "replaced-b03d58e6a1";
 const CURRENT_KEY: &str = "current-97c2e4d0f5";
 
+// test: slice
 #[test]
 fn a_viewer_reads_no_secrets_and_a_deployer_no_output_of_other_apps() {
     // Deployers need root.

@@ -48,8 +48,8 @@ impl Laptop {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_token_deploys_and_operates_its_app_from_another_machine_until_it_is_revoked() {
     if skipped(missing()) {
         return;

@@ -49,8 +49,8 @@ fn gauge(cluster: &Cluster, name: &str, store: &str) -> u64 {
     cluster.running().iter().map(of_node).sum()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_database_works_when_no_node_has_two_of_its_shards_and_while_they_move() {
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east"]).start();
     cluster.deploy_hello(&Hello { instances: 1, web: "[db]\nreplicas = 0", ..Hello::default() });
@@ -94,8 +94,8 @@ fn a_database_works_when_no_node_has_two_of_its_shards_and_while_they_move() {
     readers.into_iter().for_each(|reader| reader.join().unwrap().expect("no read fails"));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_removed_replica_finishes_its_read_only_transactions() {
     let cluster = Cluster::builder().nodes(4).start();
     cluster.create_database("shop", 2);
@@ -123,8 +123,8 @@ fn a_removed_replica_finishes_its_read_only_transactions() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn replicas_report_their_size_and_the_clients_that_a_handover_would_interrupt() {
     const STORES: [&str; 4] = ["hello", "accounts", "queue/hello", "redis/hello"];
     if skipped(postgres::missing()) {

@@ -7,8 +7,8 @@ use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http};
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_that_was_killed_comes_back_as_itself_with_its_instances() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello::default());
@@ -36,8 +36,8 @@ fn a_node_that_was_killed_comes_back_as_itself_with_its_instances() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_of_several_comes_back_as_itself_and_takes_part_again() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_hello(&Hello { instances: 3, ..Hello::default() });
@@ -62,8 +62,8 @@ fn a_node_of_several_comes_back_as_itself_and_takes_part_again() {
     assert_eq!(cluster.node("n3").id, before.id);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn nodes_come_back_at_other_addresses_alone_and_all_at_once() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let start_at = |cluster: &mut Cluster, node: &str, last: u8, more: &[&str]| {
@@ -94,8 +94,8 @@ fn nodes_come_back_at_other_addresses_alone_and_all_at_once() {
     cluster.ctl(&["db", "create", "after"]).expect(0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_that_lost_its_disk_is_another_node() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let old = cluster.node("n3");

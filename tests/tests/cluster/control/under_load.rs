@@ -42,6 +42,7 @@ fn during(load: Load, cluster: &mut Cluster, what: &str, act: impl FnOnce(&mut C
     load.stop().expect_no_failure(what);
 }
 
+// test: slice, exclusive, slow
 #[test]
 fn no_request_fails_when_a_process_a_web_node_and_the_leader_are_killed() {
     let mut cluster = serving_four();
@@ -85,8 +86,8 @@ fn release_that_answers(cluster: &Cluster) -> u64 {
     said["release"].as_u64().unwrap_or_default()
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn no_request_fails_during_deploys_scaling_and_moves() {
     let mut cluster = serving_four();
     under_load(&mut cluster, "a deploy", |cluster| {

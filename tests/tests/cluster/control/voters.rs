@@ -28,8 +28,8 @@ pub fn start_with_final_voters(builder: Builder) -> Cluster {
     cluster
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_site_goes_on_without_any_voter_and_changes_work_once_they_are_back() {
     let mut cluster = start_with_final_voters(Cluster::builder().alone());
     cluster.deploy_hello(&Hello { instances: 4, ..Hello::default() });
@@ -64,8 +64,8 @@ fn the_site_goes_on_without_any_voter_and_changes_work_once_they_are_back() {
     cluster.wait_healthy("hello", 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     let leader = cluster.leader();
@@ -87,8 +87,8 @@ fn a_voter_that_is_lost_for_good_is_replaced_within_seconds() {
     cluster.ctl(&["token", "create"]).expect(0);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
@@ -163,8 +163,8 @@ fn a_leader_that_was_paused_takes_no_decision_when_it_wakes() {
 
 /// It is sent the whole log again, in which it once was alone, and must not
 /// believe that it still is.
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_first_node_leaves_the_control_group_and_votes_again() {
     let mut cluster = start_with_final_voters(Cluster::builder());
     cluster.deploy_hello(&Hello::default());
@@ -196,8 +196,8 @@ fn the_first_node_leaves_the_control_group_and_votes_again() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn voters_notice_that_the_process_of_their_leader_has_ended() {
     let mut cluster = Cluster::builder().nodes(3).alone().start();
     let leader = cluster.leader();
@@ -211,8 +211,8 @@ fn voters_notice_that_the_process_of_their_leader_has_ended() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_vote_does_not_return_to_the_node_that_it_was_moved_from() {
     let cluster = Cluster::builder().nodes(4).dcs(&["east"]).start();
     let find = |is_public: bool, votes: bool| {

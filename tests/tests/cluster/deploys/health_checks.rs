@@ -22,8 +22,8 @@ if 'TYPO' in os.environ:
 server.serve_forever()
 ";
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn variables_that_break_a_site_are_undone() {
     let mut cluster = Cluster::builder().nodes(2).start();
     let folder = cluster.new_folder();

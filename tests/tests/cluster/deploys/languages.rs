@@ -122,8 +122,8 @@ fn expect_greeting(cluster: &Cluster, name: &str) {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn ruby_php_and_go_apps_are_built_and_served() {
     if !has_tools(&["bundle", "composer", "go"]) {
         return;
@@ -136,8 +136,8 @@ fn ruby_php_and_go_apps_are_built_and_served() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_app_is_built_and_keeps_serving_after_deploys_with_bad_input() {
     if !has_tools(&["node", "npm"]) {
         return;
@@ -167,8 +167,8 @@ fn a_node_app_is_built_and_keeps_serving_after_deploys_with_bad_input() {
     expect_greeting(&cluster, "node");
 }
 
+// test: slice
 #[test]
-#[ignore = "installs from conda-forge, PyPI and npm: scripts/test.sh long"]
 fn a_release_brings_its_runtime_package_manager_and_public_variables() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let package = r#"{"packageManager": "yarn@1.22.22", "engines": {"node": "16.x"}, "scripts": {
@@ -210,8 +210,8 @@ fn a_release_brings_its_runtime_package_manager_and_public_variables() {
     assert!(page.contains(" 8.1.") && page.contains(" 67108864"), "{page}");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_folder_of_pages_is_served_without_its_private_files() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let files = [("index.html", "hello from pages"), ("dump.sql", ""), (".gitignore", "*.sql")];
@@ -224,8 +224,8 @@ fn a_folder_of_pages_is_served_without_its_private_files() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_generated_secret_is_retained_and_a_broken_home_page_stops_the_deploy() {
     if !has_tools(&["node", "npm"]) {
         return;

@@ -21,8 +21,8 @@ error_log('a visit');
 echo getenv('GREETING'), " $_SERVER[SERVER_NAME]$_SERVER[REQUEST_URI] ", posix_getppid();
 "#;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_document_root_is_served_and_a_dead_php_fpm_is_replaced() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();

@@ -18,8 +18,8 @@ instances = 1
 command = "grep -v broken version"
 "#;
 
+// test: ci
 #[test]
-#[ignore = "long"]
 fn a_rollback_skips_releases_that_were_rolled_back_and_the_history_shows_it() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();

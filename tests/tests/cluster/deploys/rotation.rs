@@ -55,6 +55,7 @@ fn accepting_stores(credentials: &str) -> u32 {
     clients::run_on_bucket(credentials, "store_logins.py").stdout.trim().parse().unwrap()
 }
 
+// test: slice
 #[test]
 fn old_passwords_are_valid_until_their_last_process_has_exited() {
     if skipped(clients::missing()) {
@@ -91,8 +92,8 @@ fn old_passwords_are_valid_until_their_last_process_has_exited() {
     assert_eq!([first, second, third].map(|it| accepting_stores(&it)), [0, 0, STORES]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_that_is_created_again_gets_new_passwords() {
     if skipped(clients::missing()) {
         return;

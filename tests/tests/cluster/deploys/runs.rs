@@ -67,8 +67,8 @@ DB_NAME = { from = "DATABASE_URL", part = "name" }
 "#;
 const STARTED: &str = r#"psql "$URL" -c "INSERT INTO starts VALUES ('process')" || echo TOO-EARLY"#;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_release_command_runs_once_with_the_new_variables_before_any_process() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = shop(&mut cluster, &format!("sh started.sh; {SERVE}"), MIGRATING);
@@ -91,8 +91,8 @@ fn the_release_command_runs_once_with_the_new_variables_before_any_process() {
     );
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_failed_build_or_release_command_keeps_the_old_release_and_its_variables() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let good = shop(&mut cluster, SERVE, "[build]\ncommand = 'echo built > result'");
@@ -111,8 +111,8 @@ fn a_failed_build_or_release_command_keeps_the_old_release_and_its_variables() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_stalled_deploy_is_canceled_or_superseded_but_not_during_its_release_command() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let first = shop(&mut cluster, SERVE, "");
@@ -144,8 +144,8 @@ timezone = "Europe/Berlin"
 command = 'echo "report of $RUNG_APP"; test -n "$FIXED"'
 "#;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_may_have_only_a_cron_job_whose_failure_is_reported() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = app(&mut cluster, "jobs", ONLY_CRON);
@@ -181,8 +181,8 @@ signal.sigwait([signal.SIGTERM])
 time.sleep(2)
 "#;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_replaced_process_has_exited_before_its_successor_starts() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let manifest = format!(

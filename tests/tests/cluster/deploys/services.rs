@@ -69,6 +69,7 @@ fn during_rollout(cluster: &Cluster, app: &str, request: impl Fn()) {
     rollout.join().unwrap().expect(0);
 }
 
+// test: slice
 #[test]
 fn a_private_service_has_no_public_route_and_an_address_that_the_node_holds() {
     let mut cluster = Cluster::builder().nodes(1).start();
@@ -95,8 +96,8 @@ fn a_private_service_has_no_public_route_and_an_address_that_the_node_holds() {
     cluster.ctl(&["doctor"]).saying("shop calls the private service");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn services_are_balanced_across_nodes_and_replaced_without_errors() {
     let mut cluster = Cluster::builder().nodes(2).dcs(&["east"]).start();
     let private = "[web]\nprivate = true\ninstances = 2";
@@ -118,8 +119,8 @@ fn services_are_balanced_across_nodes_and_replaced_without_errors() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_preview_has_its_own_data_and_is_removed_with_it() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let shop = format!("domain = 'shop.test'\n[web]\n{HTTP}\n[db]");

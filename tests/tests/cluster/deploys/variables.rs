@@ -25,8 +25,8 @@ fn variable_of(pid: u32, name: &str) -> Option<String> {
     text.split('\0').find_map(|pair| pair.strip_prefix(&start)).map(str::to_owned)
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn variables_reach_every_process_one_by_one_and_secrets_stay_secret() {
     let mut cluster = Cluster::builder().alone().start();
     cluster.deploy_hello(&Hello { instances: 3, ..Hello::default() });
@@ -94,8 +94,8 @@ command = """test "$MODE" = good || { echo "unknown mode '$MODE'"; exit 1; }; \
 MODE = "good"
 "#;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn variables_that_crash_the_app_are_rolled_back() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let folder = cluster.new_folder();
@@ -116,8 +116,8 @@ fn variables_that_crash_the_app_are_rolled_back() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_restart_keeps_the_variables_and_a_mistyped_name_does_no_harm() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

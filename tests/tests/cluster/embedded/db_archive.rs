@@ -77,6 +77,7 @@ fn assert_rows(door: &Doors, records: &[Timed<rows::Numbered>], what: &str) {
     assert_eq!(verdict.faults, [], "{what}");
 }
 
+// test: slice
 #[test]
 fn a_moment_of_an_archive_is_restored_in_another_cluster_after_its_primary_died() {
     let kept = tempfile::Builder::new().prefix("rung-archive-").tempdir().expect("a directory");
@@ -170,8 +171,8 @@ fn a_moment_of_an_archive_is_restored_in_another_cluster_after_its_primary_died(
     assert_eq!(archive(&other), None);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_archive_without_room_says_so_harms_nobody_and_catches_up_when_there_is_some() {
     let kept = tempfile::Builder::new().prefix("rung-archive-").tempdir().expect("a directory");
     let dir = kept.path().join("orders");

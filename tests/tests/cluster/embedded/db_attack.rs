@@ -18,6 +18,7 @@ fn attack(mix: Mix) -> Attack {
     Attack::begin(Cluster::builder().nodes(3).alone().start(), mix)
 }
 
+// test: default
 #[test]
 fn no_acknowledged_row_is_lost_or_doubled_when_primaries_are_killed() {
     let mut attack = attack(Mix::WRITERS);
@@ -27,8 +28,8 @@ fn no_acknowledged_row_is_lost_or_doubled_when_primaries_are_killed() {
     attack.end().expect_sound();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn what_clients_see_has_an_order_while_primaries_are_killed_and_replaced() {
     let mut attack = attack(Mix { writers: 3, ..Mix::HISTORIES });
     attack.go_on_for(50);
@@ -39,8 +40,8 @@ fn what_clients_see_has_an_order_while_primaries_are_killed_and_replaced() {
     attack.end().expect_sound();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_primary_that_is_cut_off_acknowledges_nothing_alone() {
     if skipped(missing()) {
         return;
@@ -53,8 +54,8 @@ fn a_primary_that_is_cut_off_acknowledges_nothing_alone() {
     attack.end().expect_sound();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_isolated_replica_loses_no_update_at_the_default_level() {
     if skipped(missing()) {
         return;
@@ -68,8 +69,8 @@ fn an_isolated_replica_loses_no_update_at_the_default_level() {
     assert!(findings.updates.0 > 0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn copies_on_other_continents_keep_their_primary_and_replace_one_that_died() {
     if skipped(missing()) {
         return;

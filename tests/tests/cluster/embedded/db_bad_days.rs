@@ -38,8 +38,8 @@ fn pages(cluster: &Cluster, node: &str) -> Option<PathBuf> {
     })
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn another_copy_takes_over_from_a_primary_that_died_and_a_third_is_made() {
     let mut busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let mut primary = busy.primary();
@@ -69,8 +69,8 @@ fn another_copy_takes_over_from_a_primary_that_died_and_a_third_is_made() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_witness_keeps_the_primary_writable_without_its_only_replica() {
     let mut busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 1);
     eventually("there is a witness", SOON, || {
@@ -87,6 +87,7 @@ fn a_witness_keeps_the_primary_writable_without_its_only_replica() {
     busy.end();
 }
 
+// test: slice
 #[test]
 fn a_primary_that_slept_acknowledges_nothing_and_reads_nothing_stale_when_it_wakes() {
     let mut busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 2);
@@ -142,8 +143,8 @@ fn damaged_copy_is_made_anew(damage: impl Fn(&mut Vec<u8>)) {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_copy_with_a_changed_page_is_made_anew() {
     // Those of the table that is written to are among them.
     damaged_copy_is_made_anew(|bytes| {
@@ -151,12 +152,13 @@ fn a_copy_with_a_changed_page_is_made_anew() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_copy_that_cannot_be_opened_is_made_anew() {
     damaged_copy_is_made_anew(|bytes| bytes[..100].fill(0x7f));
 }
 
+// test: slice
 #[test]
 fn a_copy_without_room_stops_says_so_and_goes_on_when_there_is_room() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(3).alone());
@@ -193,8 +195,8 @@ fn a_copy_without_room_stops_says_so_and_goes_on_when_there_is_room() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_only_copy_is_read_and_says_why_nothing_can_be_written_while_its_disk_is_full() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(1).alone());
     let Some(disk) = SmallDisk::mount(&cluster.data("n1"), MEBIBYTES) else { return };
@@ -235,8 +237,8 @@ fn sync_fails(busy: &mut Busy, node: &str, disk: &FailingSync) {
     busy.wait_serving(2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_sync_that_fails_ends_the_process_and_the_others_go_on() {
     let mut busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 2);
     let disk = FailingSync::build(busy.cluster.dir());
@@ -252,8 +254,8 @@ fn a_sync_that_fails_ends_the_process_and_the_others_go_on() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_transaction_of_a_node_that_dies_holds_nobody_up() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);

@@ -47,6 +47,7 @@ fn kill_during_a_write(server: &mut Postgres, doors: &Doors) {
     server.kill();
 }
 
+// test: slice
 #[test]
 fn a_server_that_keeps_its_promises_is_found_to_keep_them() {
     let settings = ["default_transaction_isolation = 'serializable'"];
@@ -76,6 +77,7 @@ fn a_server_that_keeps_its_promises_is_found_to_keep_them() {
     assert!(records.sessions.len() > 20);
 }
 
+// test: slice
 #[test]
 fn a_server_that_acknowledges_before_it_writes_is_caught() {
     let Some((mut server, doors)) =
@@ -98,6 +100,7 @@ fn a_server_that_acknowledges_before_it_writes_is_caught() {
     assert!(verdict.faults.iter().any(|fault| matches!(fault, rows::Fault::Missing(_))));
 }
 
+// test: slice
 #[test]
 fn transactions_that_do_not_see_each_other_are_caught() {
     let Some((_server, doors)) = server(&[]) else { return };
@@ -111,6 +114,7 @@ fn transactions_that_do_not_see_each_other_are_caught() {
     assert_eq!(registers::check(&records.registers), [], "single statements are in order");
 }
 
+// test: slice
 #[test]
 fn a_transaction_whose_session_ends_before_its_commit_is_not_taken_for_done() {
     let Some((_server, doors)) = server(&[]) else { return };

@@ -154,8 +154,8 @@ impl Busy {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn promotions_make_writers_wait_and_nobody_fail() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let mut stalls = Vec::new();
@@ -174,8 +174,8 @@ fn promotions_make_writers_wait_and_nobody_fail() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_open_transaction_is_lost_to_a_promotion_with_a_code_that_says_to_repeat_it() {
     let busy = Busy::begin(Cluster::builder().nodes(3).alone().start(), 2);
     let (primary, target) = (busy.primary(), busy.replicas().remove(0));
@@ -203,8 +203,8 @@ fn an_open_transaction_is_lost_to_a_promotion_with_a_code_that_says_to_repeat_it
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_promotion_that_could_lose_something_is_refused_with_every_reason() {
     let mut busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let (primary, spare) = (busy.primary(), busy.spare());
@@ -225,8 +225,8 @@ fn a_promotion_that_could_lose_something_is_refused_with_every_reason() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_number_of_replicas_goes_up_and_down_while_clients_write() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     for replicas in [4, 1, 0, 3] {
@@ -251,6 +251,7 @@ fn the_number_of_replicas_goes_up_and_down_while_clients_write() {
     busy.end();
 }
 
+// test: slice
 #[test]
 fn copies_move_between_nodes_while_clients_write() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
@@ -274,8 +275,8 @@ fn copies_move_between_nodes_while_clients_write() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_primary_whose_node_gives_the_role_up_hands_over_first() {
     let busy = Busy::begin(Cluster::builder().alone().start(), 2);
     let primary = busy.primary();
@@ -296,8 +297,8 @@ fn a_primary_whose_node_gives_the_role_up_hands_over_first() {
     busy.end();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn doctor_and_metrics_tell_how_a_database_is() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let port = TcpListener::bind((cluster.ip("n2"), 5432)).expect("n2's port for SQL");
@@ -347,8 +348,8 @@ fn doctor_and_metrics_tell_how_a_database_is() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_deleted_database_is_gone_everywhere_and_its_last_backup_has_all() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);

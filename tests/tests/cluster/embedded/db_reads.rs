@@ -64,6 +64,7 @@ fn cost(cluster: &Cluster, door: &Door, text: &str, count: u32, pause: Duration)
     cost
 }
 
+// test: ci, exclusive
 #[test]
 fn operations_send_only_the_messages_that_they_need() {
     let (cluster, [primary, other, _]) = start();
@@ -98,6 +99,7 @@ fn reads_follow_writes(writer: &Door, reader: &Door) {
     on_door(writer, check).unwrap();
 }
 
+// test: ci
 #[test]
 fn a_default_read_sees_the_writes_of_other_nodes_also_across_shards() {
     let (cluster, [primary, second, third]) = start();
@@ -110,6 +112,7 @@ fn a_default_read_sees_the_writes_of_other_nodes_also_across_shards() {
     reads_follow_writes(&third, &primary);
 }
 
+// test: ci
 #[test]
 fn default_reads_fall_back_and_are_counted_only_while_there_is_no_primary() {
     let (cluster, [primary, second, last]) = start();

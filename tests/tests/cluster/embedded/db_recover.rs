@@ -121,6 +121,7 @@ fn problems(cluster: &Cluster, asked: &str) -> Vec<String> {
     findings.into_iter().filter(is_ours).map(|one| one.message).collect()
 }
 
+// test: slice
 #[test]
 fn a_lost_majority_is_given_up_comes_back_and_what_it_had_is_replayed() {
     let Lost { mut cluster, survivor, lost, other } = lose_a_majority();
@@ -196,8 +197,8 @@ fn lose_all_but_one() -> Lost {
     Lost { cluster, other: survivor.clone(), survivor, lost: [primary, replica] }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn all_but_one_node_are_lost_and_the_last_one_goes_on_when_it_is_told_to() {
     let Lost { mut cluster, survivor, lost, .. } = lose_all_but_one();
     let ctl = |cluster: &Cluster, arguments: &[&str]| cluster.ctl_of(&survivor, arguments);
@@ -243,8 +244,8 @@ fn all_but_one_node_are_lost_and_the_last_one_goes_on_when_it_is_told_to() {
     cluster.ctl_of(&lost[0], &["node", "cordon", &lost[1]]).expect(0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_recovery_that_died_half_way_is_begun_again() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let id = cluster.node("n1").id;

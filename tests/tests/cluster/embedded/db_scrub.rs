@@ -71,8 +71,8 @@ fn assert_sound(cluster: &Cluster, replicas: usize) {
     assert!(!read_rows(&door).expect("the rows").is_empty());
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_scrub_rebuilds_a_damaged_replica_and_replaces_a_damaged_primary() {
     let cluster = begin(2);
     let shard = cluster.shard(DATABASE, &[]).expect("the database");
@@ -101,8 +101,8 @@ fn a_scrub_rebuilds_a_damaged_replica_and_replaces_a_damaged_primary() {
     assert_sound(&cluster, 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn copies_are_compared_again_and_again_without_being_asked() {
     let builder = Cluster::builder().nodes(3).alone();
     let cluster = builder.argument("--scrub-every").argument("1s").start();

@@ -5,8 +5,8 @@ use std::process::Command;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, run};
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn plans_follow_the_data_on_every_replica_and_after_a_promotion() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database_on("embedded", "shop", 2);

@@ -44,8 +44,8 @@ fn psql(cluster: &mut Cluster, node: &str, url: &str, sql: &str) -> Run {
     run(on(cluster, node, "psql").args(["-X", "-Atc", sql, url]), PATIENCE)
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn other_machines_get_in_encrypted_and_no_other_way() {
     let Some(mut cluster) = open() else { return };
     cluster.ctl(&["db", "create", "books"]).expect(0);
@@ -82,8 +82,8 @@ fn other_machines_get_in_encrypted_and_no_other_way() {
     );
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_operators_certificate_is_shown_without_a_restart_and_taken_back_with_its_file() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.ctl(&["db", "create", "books"]).expect(0);
@@ -111,8 +111,8 @@ fn the_operators_certificate_is_shown_without_a_restart_and_taken_back_with_its_
     eventually("the cluster's certificate is shown again", SOON, || ask(&url).code == 0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn drivers_work_over_tls_from_another_machine() {
     if skipped(clients::missing()) {
         return;

@@ -38,8 +38,8 @@ fn wait_until_balanced(cluster: &Cluster) {
     });
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_backup_and_an_archive_replace_the_contents_of_all_shards() {
     let cluster = Cluster::builder().nodes(3).start();
     let (primary, other) = cluster.database_with_others("shop");

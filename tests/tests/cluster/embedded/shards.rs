@@ -146,8 +146,8 @@ fn shards(cluster: &Cluster) -> Shards {
     serde_json::from_str(&listed.stdout).expect("shards")
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database("shop", 2);
@@ -242,8 +242,8 @@ fn a_database_is_split_and_merged_under_load_and_every_row_is_there_once() {
     comes_back(&cluster, archive.path(), acknowledged);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn django_works_on_several_shards_and_writes_whole_rows_back() {
     if skipped(clients::missing()) {
         return;
@@ -307,8 +307,8 @@ fn start_operation(cluster: &Cluster, arguments: &[&str]) -> String {
     id.expect("the change is accepted")
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
     let mut cluster = Cluster::builder().nodes(4).start();
     cluster.create_database("shop", 2);
@@ -347,8 +347,8 @@ fn no_row_is_lost_or_doubled_when_nodes_die_while_rows_move() {
     assert!(acknowledged > size(50, 100));
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn growing_splits_a_database_with_a_key_and_frees_the_space_that_moved() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database("shop", 1);

@@ -18,8 +18,8 @@ fn psql(url: &str, words: &[&str]) -> Run {
     run(Command::new("psql").args(["-X", url]).args(words), PATIENCE)
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn tools_and_drivers_work() {
     let cluster = Cluster::builder().nodes(3).alone().start();
     psql_describes_copies_and_reports_through_every_node(&cluster);
@@ -28,8 +28,8 @@ fn tools_and_drivers_work() {
     tokio_postgres_works_through_every_node(&cluster);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn jdbc_and_orms_work() {
     let cluster = Cluster::builder().nodes(3).alone().start();
     pgjdbc_prepares_batches_copies_and_describes(&cluster);
@@ -145,8 +145,8 @@ fn mappers_create_reflect_and_store(cluster: &Cluster) {
 }
 
 /// SQLAlchemy rejects `postgres://`, so its URL is the one that an app with `scheme` receives.
+// test: slice
 #[test]
-#[ignore = "long"]
 fn sqlalchemy_works_with_the_url_of_an_app() {
     if skipped(missing()) {
         return;

@@ -163,8 +163,8 @@ fn lose_the_quorum(cluster: &mut Cluster, webhook: &mut Webhook, survivor: &str)
     assert_eq!(webhook.statuses("quorum-lost"), ["firing", "resolved"]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_failing_release_is_reported_and_resolved_once_although_the_leader_dies() {
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east"]).start();
     let mut webhook = Webhook::start(&cluster);

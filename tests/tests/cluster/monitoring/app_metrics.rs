@@ -53,8 +53,8 @@ fn exported(cluster: &Cluster) -> Vec<String> {
     lines.filter(|line| line.starts_with("rung_app_metric")).collect()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn users_retention_and_revenue_are_what_the_rows_say() {
     let mut cluster = Cluster::builder().nodes(3).start();
     for (app, engine) in [("shop", "embedded"), ("books", "postgres")] {

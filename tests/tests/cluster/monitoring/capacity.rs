@@ -72,8 +72,8 @@ fn saturate_by_queries(engine: &str) {
     });
 }
 
+// test: long
 #[test]
-#[ignore = "long"]
 fn saturated_web_processes_are_named() {
     let cluster = site();
     let (address, body) = (cluster.http("n1"), "x".repeat(1_000_000));
@@ -87,26 +87,26 @@ fn saturated_web_processes_are_named() {
     });
 }
 
+// test: long
 #[test]
-#[ignore = "long"]
 fn a_saturated_cache_is_named() {
     saturate_by_scripts("cache");
 }
 
+// test: long
 #[test]
-#[ignore = "long"]
 fn a_saturated_redis_is_named() {
     saturate_by_scripts("redis");
 }
 
+// test: long
 #[test]
-#[ignore = "long"]
 fn a_saturated_embedded_database_is_named() {
     saturate_by_queries("embedded");
 }
 
+// test: long
 #[test]
-#[ignore = "long"]
 fn a_saturated_postgresql_is_named() {
     saturate_by_queries("postgres");
 }

@@ -53,8 +53,8 @@ fn deploy_shop(cluster: &mut Cluster) {
     run(cron.env("SUDO_USER", "<b>eve</b>"), SOON).expect(1);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_browser_finds_a_failed_release_and_changes_what_its_role_permits() {
     if skipped(missing()) {
         return;

@@ -58,8 +58,8 @@ fn block_and_terminate(cluster: &Cluster, database: &str, statement: &str, shown
     );
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn blockers_are_named_and_terminated_on_both_engines() {
     let cluster = Cluster::builder().nodes(3).start();
     let short = format!("UPDATE stock SET note = '{SECRET}'");
@@ -77,8 +77,8 @@ fn blockers_are_named_and_terminated_on_both_engines() {
     assert!(!doctor.says("move-engine large") && !doctor.says(SECRET), "{doctor}");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn new_stores_fail_over_at_once_and_the_changes_are_named() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let web = "[db]\nengine = 'postgres'\n[redis]";

@@ -36,8 +36,8 @@ fn wait_for_incident(cluster: &Cluster, node: &str) -> History {
     })
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn history_survives_the_loss_of_its_balancer_a_restart_and_the_loss_of_its_files() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let hello = Hello { instances: 1, ..Hello::default() };
@@ -84,8 +84,8 @@ fn history_survives_the_loss_of_its_balancer_a_restart_and_the_loss_of_its_files
     cluster.ctl_of("n2", &["history", "rps"]).expect(2).saying("there is no metric");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_sixth_node_reports_history_that_it_does_not_store() {
     let mut cluster = Cluster::builder().nodes(6).start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

@@ -19,8 +19,8 @@ fn admin(cluster: &Cluster, node: &str) -> SocketAddr {
     (cluster.ip(node), 7401).into()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn logs_of_an_app_come_from_all_nodes_and_are_followed() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let chatty = Hello { instances: 3, command: CHATTY, ..Hello::default() };
@@ -80,6 +80,7 @@ fn logs_of_an_app_come_from_all_nodes_and_are_followed() {
     lines("lb").saying("load balancer is listening");
 }
 
+// test: ci
 #[test]
 fn events_top_audit_and_doctor_tell_what_there_is() {
     let mut cluster = Cluster::builder().nodes(3).start();
@@ -175,6 +176,7 @@ fn check_metrics_line(line: &str) -> Result<(), String> {
     }
 }
 
+// test: slice
 #[test]
 fn strangers_get_health_and_metrics_and_nothing_else() {
     let mut cluster = Cluster::builder().nodes(1).start();

@@ -153,8 +153,8 @@ fn check_output(cluster: &Cluster) {
     cluster.ctl(&["logs", "shop", "--grep", "("]).expect(2).saying("regular expression");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn failed_requests_are_found_in_logs_traces_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let Some(collector) = Collector::start(dir.path()) else { return };

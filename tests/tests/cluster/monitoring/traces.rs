@@ -33,8 +33,8 @@ fn roles(steps: &[TraceStep]) -> BTreeSet<&'static str> {
     steps.iter().map(|step| step.role.name()).collect()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn one_id_leads_from_the_name_to_the_database_and_the_worker() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.deploy_photos();
@@ -74,8 +74,8 @@ fn one_id_leads_from_the_name_to_the_database_and_the_worker() {
     cluster.ctl(&["trace", "nobody.example"]).expect(5).saying("nobody.example");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn statements_on_postgresql_belong_to_their_trace_too() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database_on("postgres", "books", 2);

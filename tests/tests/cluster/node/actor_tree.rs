@@ -48,8 +48,8 @@ fn documented() -> BTreeSet<String> {
     paths
 }
 
+// test: ci
 #[test]
-#[ignore = "long"]
 fn the_documented_tree_matches_a_running_node() {
     let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
     let otlp = format!("--otlp-endpoint=http://{}", collector.local_addr().expect("an address"));

@@ -106,8 +106,8 @@ fn cache_accepts_writes(url: &str) -> bool {
     run(&mut set, SOON).stdout.trim() == "OK"
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn every_kind_of_actor_is_restarted_after_a_crash_and_no_acknowledged_write_is_lost() {
     let mut cluster = Cluster::builder().nodes(3).argument("--simulate-links").start();
     cluster.deploy_hello(&Hello { web: MANIFEST, ..Hello::default() });

@@ -44,8 +44,8 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 "#;
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_whose_clock_is_far_off_does_not_join_and_is_told_why() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.make_token(1);
@@ -117,8 +117,8 @@ fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_first_node_whose_clock_was_years_ahead_recovers_without_a_restart() {
     let mut first = FirstNode::start(5 * YEAR_S, &binaries(), &["--admin", "ADMIN"]);
     let app = first.cluster.new_folder();
@@ -162,8 +162,8 @@ fn a_first_node_whose_clock_was_years_ahead_recovers_without_a_restart() {
     eventually("the SQL port has a valid certificate", SOON, || verified().code == 0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_leader_whose_clock_falls_behind_shortens_no_token() {
     let mut first = FirstNode::start(0, &binaries(), &[]);
     first.cluster.make_token(1);
@@ -179,8 +179,8 @@ fn a_leader_whose_clock_falls_behind_shortens_no_token() {
     assert_eq!(operators(), before);
 }
 
+// test: slice
 #[test]
-#[ignore = "another cluster: scripts/test.sh long"]
 fn a_first_node_whose_clock_was_years_behind_recovers_without_a_restart() {
     for years in [3, 50] {
         let mut first = FirstNode::start(-years * YEAR_S, &binaries(), &[]);
@@ -190,8 +190,8 @@ fn a_first_node_whose_clock_was_years_behind_recovers_without_a_restart() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "needs released binaries: RUNG_RELEASED=DIR scripts/test.sh long"]
 fn a_cluster_that_an_earlier_release_created_with_a_wrong_clock_recovers() {
     let Some(release) = released(SECOND) else { return };
     let old = tempfile::tempdir().unwrap();

@@ -81,8 +81,8 @@ fn node_cgroup(pid: u32) -> Option<String> {
     cgroups.lines().find(|line| line.contains("/rung-node-")).map(str::to_owned)
 }
 
+// test: slice, priority
 #[test]
-#[ignore = "long"]
 fn core_threads_do_no_file_work() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let recorder = preload::build(cluster.dir(), "recorder", RECORDER);
@@ -118,8 +118,8 @@ fn core_threads_do_no_file_work() {
     assert!(on_core.is_empty(), "use spawn_blocking or rung_sched::blocking for {on_core:#?}");
 }
 
+// test: slice, exclusive, priority
 #[test]
-#[ignore = "long"]
 fn an_app_with_sixty_busy_processes_destabilises_nothing() {
     let mut cluster = Cluster::builder().nodes(3).alone().prioritized().start();
     cluster.create_database_on("postgres", "shop", 2);

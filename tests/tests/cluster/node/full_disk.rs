@@ -14,8 +14,8 @@ use rung_tests::{Cluster, eventually, run};
 const MEBIBYTES: u32 = 192;
 const PATIENCE: Duration = Duration::from_secs(120);
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_with_a_full_disk_harms_nobody_and_works_again_once_there_is_space() {
     let mut cluster = Cluster::empty(Cluster::builder());
     let Some(disk) = SmallDisk::mount(&cluster.data("n3"), MEBIBYTES) else { return };
@@ -82,8 +82,8 @@ fn a_node_with_a_full_disk_harms_nobody_and_works_again_once_there_is_space() {
     assert!(cluster.healthy("hello").iter().any(|instance| instance.node == "n3"));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_that_fills_the_disk_is_ended_and_its_node_goes_on() {
     let mut cluster = Cluster::empty(Cluster::builder());
     let Some(_disk) = SmallDisk::mount(&cluster.data("n1"), 1024) else { return };

@@ -21,8 +21,8 @@ fn handled(cluster: &Cluster) -> (u64, Vec<u64>) {
     (counts("host").sum(), stores.collect())
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn the_actors_of_idle_stores_handle_few_messages() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let app = cluster.hello(&Hello { instances: 1, ..Hello::default() });

@@ -22,8 +22,8 @@ fn fill(address: SocketAddr, host: &str, status: &str) -> Vec<TcpStream> {
     (0..100).map_while(connect).collect()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_reached_limit_is_named_by_doctor_metrics_and_an_alert() {
     let mut cluster = Cluster::builder().nodes(1).variable("RUNG_MAX_CONNECTIONS", "64").start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

@@ -26,8 +26,8 @@ fn expect_code(run: Run, exit: i32, code: &str) {
     assert!(!run.says("panicked"), "{run}");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn tokens_that_are_not_good_are_refused_and_a_good_one_still_joins() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.make_token(1);
@@ -69,8 +69,8 @@ fn tokens_that_are_not_good_are_refused_and_a_good_one_still_joins() {
     assert_eq!(cluster.status().nodes.len(), 2);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_token_of_another_cluster_and_a_name_that_is_taken_are_refused() {
     let cluster = Cluster::builder().nodes(1).start();
     {
@@ -91,8 +91,8 @@ fn a_token_of_another_cluster_and_a_name_that_is_taken_are_refused() {
     assert_eq!(cluster.status().nodes.len(), 1);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_directory_in_use_a_taken_port_and_newer_data_are_refused_and_left_alone() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let data = cluster.data("n1").display().to_string();
@@ -128,8 +128,8 @@ fn a_directory_in_use_a_taken_port_and_newer_data_are_refused_and_left_alone() {
     expect_code(cluster.refused(&words), 1, "config");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_full_disk_is_an_error_that_says_so() {
     let cluster = Cluster::empty(Cluster::builder());
     let place = cluster.dir().join("small");

@@ -50,6 +50,7 @@ if sys.argv[1:]:
     socketserver.ThreadingTCPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()
 "#;
 
+// test: slice
 #[test]
 fn neighbors_are_named_and_receive_nothing_and_their_ports_are_taken_over() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(1));

@@ -37,8 +37,8 @@ pub fn slots(cluster: &Cluster) -> Vec<u32> {
     listed.shards.iter().map(|shard| shard.slots).collect()
 }
 
+// test: citus, slow
 #[test]
-#[ignore = "citus"]
 fn balances_agree_through_splits_a_merge_and_an_undo_under_load() {
     let (cluster, url) = start();
     let pgbench = |options: &str| {
@@ -81,8 +81,8 @@ fn balances_agree_through_splits_a_merge_and_an_undo_under_load() {
     });
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn related_tables_are_sharded_and_survive_a_failover() {
     let (mut cluster, url) = start();
     let tables = "CREATE TABLE countries (id int PRIMARY KEY CHECK (session_user = 'shop'));
@@ -141,8 +141,8 @@ fn related_tables_are_sharded_and_survive_a_failover() {
     assert_eq!(query(&format!("{url}?options=-c%20rung.role%3Dreplica"), all), "200");
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn a_move_is_refused_rather_than_losing_rows() {
     let cluster = Cluster::builder().nodes(1).start();
     ctl(&cluster, "db create shop --engine postgres").expect(0);
@@ -174,8 +174,8 @@ fn a_move_is_refused_rather_than_losing_rows() {
     assert_eq!(query(&url, "SELECT count(*) FROM t"), "100");
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
     let cluster = Cluster::builder().nodes(1).start();
     ctl(&cluster, "db create shop --engine postgres").expect(0);
@@ -251,8 +251,8 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
     assert!(!dump.contains("rung_two_phase"), "{dump}");
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn settings_do_not_reach_the_superuser_connections_of_citus() {
     let cluster = Cluster::builder().nodes(1).start();
     ctl(&cluster, "db create shop --engine postgres").expect(0);
@@ -277,8 +277,8 @@ fn settings_do_not_reach_the_superuser_connections_of_citus() {
     }
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn a_django_app_with_a_schema_per_tenant_migrates_and_serves_on_three_shards() {
     let (cluster, url) = start();
     let site = cluster.dir().join("site");

@@ -18,8 +18,8 @@ fn dump(url: &str) -> Vec<String> {
     lines
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn sharding_is_rehearsed_and_undone_without_loss() {
     let (cluster, url) = start();
     let (sql, shard) =

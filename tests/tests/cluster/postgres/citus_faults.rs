@@ -15,8 +15,8 @@ use crate::disaster::restore_result;
 const DATABASE: &str = "bank";
 const NOW: &str = "SELECT to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.MS\"Z\"')";
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn no_transfer_is_lost_or_half_applied_when_primaries_fail() {
     let mut attack = Attack::begin(Cluster::builder().nodes(3).start(), Mix::TRANSFERS);
     attack.split(2);
@@ -27,8 +27,8 @@ fn no_transfer_is_lost_or_half_applied_when_primaries_fail() {
     attack.end().expect_sound();
 }
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn all_shards_are_restored_to_one_point() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database_on("postgres", DATABASE, 2);

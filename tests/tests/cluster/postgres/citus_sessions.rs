@@ -10,8 +10,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const MANIFEST: &str = "name = 'shop'\n[cron.idle]\nschedule = '@yearly'\ncommand = 'true'\n\
                         [db]\nengine = 'postgres'\nreplicas = 0\n";
 
+// test: citus
 #[test]
-#[ignore = "citus"]
 fn batches_settings_and_errors_are_those_of_one_server() {
     let cluster = Cluster::builder().nodes(1).start();
     let ctl =

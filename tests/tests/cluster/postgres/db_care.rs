@@ -13,8 +13,8 @@ fn psql(cluster: &Cluster, node: &str, sql: &str) -> Run {
     run(Command::new("psql").args(["-XAtc", sql, &cluster.url(node, APP)]), SOON)
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_blocked_migration_is_canceled_and_a_lower_memory_limit_applies() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let app = Hello { instances: 1, web: "[db]\nengine = 'postgres'", ..Hello::default() };
@@ -53,8 +53,8 @@ fn a_blocked_migration_is_canceled_and_a_lower_memory_limit_applies() {
     eventually("the buffers shrink", SOON, || psql(&cluster, "n1", fits).stdout == "t\n");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_scrub_repairs_one_page_and_a_node_without_an_extension_does_not_lead() {
     let mut cluster = Cluster::builder().nodes(3).argument("--scrub-every=10s").start();
     cluster.ctl(&["db", "create", APP, "--engine", "postgres"]).expect(0);

@@ -11,8 +11,8 @@ fn psql(url: &str, sql: &str) -> Run {
     run(Command::new("psql").args(["-X", "-Atq", "-c", sql, url]), Duration::from_secs(120))
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_has_postgis_on_the_next_primary_and_after_a_restore_and_is_never_a_superuser() {
     let cluster = Cluster::builder().nodes(3).start();
     let (_, next) = cluster.database_on_with_others("postgres", DATABASE);

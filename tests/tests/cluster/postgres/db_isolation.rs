@@ -16,6 +16,7 @@ const DATABASE: &str = "shop";
 const IDENTITY: &str = "SELECT session_user, current_user, current_database(), \
                         current_setting('is_superuser')";
 
+// test: slice
 #[test]
 fn an_app_keeps_its_role_and_a_session_its_tenant() {
     let cluster = Cluster::builder().nodes(3).start();

@@ -11,8 +11,8 @@ const APP: &str = "hello";
 /// On three nodes, these are more clients than the server accepts.
 const MIX: Mix = Mix { writers: 7, is_rung: false, ..Mix::WRITERS };
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn pooling_serves_more_clients_than_the_server_through_a_promotion_and_a_failover() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let app = Hello { instances: 1, web: "[db]\nengine = 'postgres'", ..Hello::default() };
@@ -48,8 +48,8 @@ fn pooling_serves_more_clients_than_the_server_through_a_promotion_and_a_failove
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_busy_node_gets_the_sessions_that_the_others_do_not_use() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let web = "[db]\nengine = 'postgres'\npool = 'transaction'";

@@ -39,8 +39,8 @@ fn cancel_a_statement(url: &str) {
     assert!(!output.status.success() && stderr.contains("canceling statement"), "{stderr}");
 }
 
+// test: default
 #[test]
-#[ignore = "long"]
 fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.ctl(&["db", "create", "postgres", "--engine", "postgres"]).expect(2);
@@ -129,8 +129,8 @@ fn a_database_on_postgresql_has_what_apps_need_and_outlives_its_primary() {
     assert_eq!(psql(&far, "SELECT mood FROM item").expect(0).stdout, "ok\n");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn sessions_go_on_with_the_next_primary_unless_something_ties_them() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let (home, near) = cluster.database_on_with_others("postgres", DATABASE);
@@ -180,6 +180,7 @@ fn signal_all(name: &str, pids: &str) {
     pids.lines().for_each(|pid| signal(pid.parse().expect("a process ID"), name));
 }
 
+// test: slice
 #[test]
 fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be_canceled() {
     let mut cluster = Cluster::builder().nodes(3).start();
@@ -220,8 +221,8 @@ fn a_commit_that_no_majority_confirms_ends_with_an_unknown_outcome_and_cannot_be
     eventually("it goes on", PATIENCE, || psql(&url, "INSERT INTO item VALUES (2)").code == 0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_primary_that_is_cut_off_is_soon_read_no_more() {
     if skipped(namespaces::missing()) {
         return;
@@ -254,6 +255,7 @@ fn a_primary_that_is_cut_off_is_soon_read_no_more() {
     eventually("it is read again", PATIENCE, || ask(&mut cluster, &home, read).stdout == "2\n");
 }
 
+// test: slice
 #[test]
 fn who_reads_from_a_copy_finds_what_he_has_written() {
     let mut cluster = Cluster::builder().nodes(3).start();
@@ -300,8 +302,8 @@ fn who_reads_from_a_copy_finds_what_he_has_written() {
     writes_and_reads(200);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_last_copy_on_postgresql_goes_on_when_it_is_told_to() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.ctl(&["db", "create", DATABASE, "--engine", "postgres"]).expect(0);
@@ -380,13 +382,14 @@ const EVERYTHING: &str = r#"
 const LOOK: &str = r#"SELECT * FROM person ORDER BY id; SELECT * FROM invoice ORDER BY id;
     SELECT * FROM owing ORDER BY 1; SELECT obj_description('person'::regclass)"#;
 
+// test: slice
 #[test]
 fn a_database_moves_to_postgresql_while_clients_write() {
     moves_to_postgresql(&[]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_database_moves_to_postgresql_while_clients_wait() {
     moves_to_postgresql(&["--blocking"]);
 }
@@ -427,8 +430,8 @@ fn moves_to_postgresql(flags: &[&str]) {
     cluster.ctl(&["db", "create", DATABASE]).expect(0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_move_that_was_cut_off_and_cleaned_up_after_loses_no_row() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(DATABASE, 2);
@@ -453,8 +456,8 @@ fn a_move_that_was_cut_off_and_cleaned_up_after_loses_no_row() {
     assert_eq!(psql(&unrelated, "TABLE own").expect(0).stdout, "8\n");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
     let cluster = Cluster::builder().nodes(3).start();
     cluster.ctl(&["db", "create", DATABASE, "--engine", "postgres"]).expect(0);
@@ -508,8 +511,8 @@ fn any_moment_of_an_archive_comes_back_also_from_before_another_primary() {
     cluster.ctl(&["db", "archive", DATABASE, "--off"]).expect(0);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn settings_are_rolled_out_while_clients_write_and_a_locale_is_retained() {
     let cluster = Cluster::builder().nodes(3).start();
     let create = ["db", "create", DATABASE, "--engine", "postgres", "--locale"];
@@ -550,8 +553,8 @@ fn settings_are_rolled_out_while_clients_write_and_a_locale_is_retained() {
     cluster.ctl_of(&nodes[1], &["db", "top", "-o", "json"]).expect(0).saying("pg_sleep($3)");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn commits_have_a_deadline_when_the_nodes_are_up_and_their_servers_confirm_nothing() {
     let cluster = Cluster::builder().nodes(3).start();
     let (primary, other) = cluster.database_on_with_others("postgres", DATABASE);
@@ -565,6 +568,7 @@ fn commits_have_a_deadline_when_the_nodes_are_up_and_their_servers_confirm_nothi
     eventually("it continues", PATIENCE, || psql(&url, "INSERT INTO item VALUES (2)").code == 0);
 }
 
+// test: slice
 #[test]
 fn whoever_led_before_all_nodes_were_killed_follows_the_new_primary() {
     let cluster = Cluster::builder().nodes(3).start();
@@ -580,8 +584,8 @@ fn whoever_led_before_all_nodes_were_killed_follows_the_new_primary() {
     assert!(findings.is_sound());
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_primary_without_room_gives_the_lead_away_and_follows_when_there_is_some() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(3));
     let Some(disk) = SmallDisk::mount(&cluster.data("n3"), 400) else { return };
@@ -600,6 +604,7 @@ fn a_primary_without_room_gives_the_lead_away_and_follows_when_there_is_some() {
     assert!(findings.is_sound());
 }
 
+// test: slice
 #[test]
 fn a_primary_that_was_stopped_shows_nothing_old_when_it_wakes() {
     let cluster = Cluster::builder().nodes(3).start();

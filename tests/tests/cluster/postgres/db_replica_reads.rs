@@ -292,14 +292,14 @@ fn check_servers(servers: u8) {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn three_servers_return_no_stale_read() {
     check_servers(3);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn five_servers_return_no_stale_read() {
     check_servers(5);
 }

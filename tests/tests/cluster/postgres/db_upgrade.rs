@@ -112,8 +112,8 @@ impl Shop {
     }
 }
 
+// test: long
 #[test]
-#[ignore = "needs PostgreSQL 17 from conda-forge: scripts/test.sh long"]
 fn a_database_is_upgraded_with_its_backups_and_rolled_back() {
     let Some(shop) = Shop::start() else { return };
     let cluster = &shop.cluster;
@@ -259,8 +259,8 @@ fn upgrade_with_kill(shop: &mut Shop, step: &str, victim: &str) -> OperationStat
     operation.state
 }
 
+// test: long
 #[test]
-#[ignore = "needs PostgreSQL 17 from conda-forge: scripts/test.sh long"]
 fn no_acknowledged_write_is_lost_when_nodes_die_during_an_upgrade() {
     let Some(mut shop) = Shop::start() else { return };
     // Loading this row takes long enough for a kill to arrive during the copy.

@@ -161,6 +161,7 @@ fn damage(path: &Path, random: &mut StdRng) -> std::io::Result<&'static str> {
 }
 
 /// `RUNG_ORACLE_SCALE` multiplies the rounds.
+// test: slice
 #[test]
 fn verify_passes_only_if_the_restore_has_equal_data() {
     let scale: u32 = std::env::var("RUNG_ORACLE_SCALE").map_or(1, |it| it.parse().unwrap());
@@ -179,8 +180,8 @@ fn verify_passes_only_if_the_restore_has_equal_data() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_failed_trial_repairs_every_kind_of_object() {
     let mut site = Site::start(Some("notes"));
     site.write();
@@ -193,6 +194,7 @@ fn a_failed_trial_repairs_every_kind_of_object() {
     site.expect_complete_restore();
 }
 
+// test: slice
 #[test]
 fn everything_intact_is_restored_and_the_rest_is_listed() {
     let mut site = Site::start(None);
@@ -226,6 +228,7 @@ fn everything_intact_is_restored_and_the_rest_is_listed() {
     site.expect_variable(2);
 }
 
+// test: slice
 #[test]
 fn a_database_is_rolled_back_to_the_bucket_whose_upload_lags() {
     let mut site = Site::start(None);
@@ -247,8 +250,8 @@ fn a_database_is_rolled_back_to_the_bucket_whose_upload_lags() {
     site.expect_files("n2", "shop", 1);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn stores_that_lost_their_newest_objects_are_not_taken_for_idle() {
     let mut site = Site::start(Some("notes"));
     site.write();
@@ -273,8 +276,8 @@ fn stores_that_lost_their_newest_objects_are_not_taken_for_idle() {
     site.expect_files("n2", "shop", 1);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_store_without_any_backup_does_not_block_the_others() {
     let mut site = Site::start(None);
     site.write();

@@ -24,8 +24,8 @@ fn bases(cluster: &Cluster) -> usize {
     run(&mut find, SOON).expect(0).stdout.lines().count()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_postgresql_database_is_restored_to_times_before_and_after_a_failover() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database_on("postgres", DATABASE, 2);

@@ -181,6 +181,7 @@ impl Site {
     }
 }
 
+// test: ci
 #[test]
 fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader() {
     let mut site = Site::start();
@@ -216,8 +217,8 @@ fn stores_are_restored_to_points_before_and_after_a_failover_of_their_uploader()
     site.expect_batches("shop", 1);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_reverted_cluster_begins_new_chains_and_the_old_ones_stay_restorable() {
     let mut site = Site::start();
     let nodes = site.cluster.running();

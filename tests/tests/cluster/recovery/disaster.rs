@@ -173,8 +173,8 @@ fn expect_paused_until_resumed(cluster: &Cluster, node: &str) {
     assert!(!cluster.ctl_of(node, &["status"]).says("paused"));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn one_command_brings_back_a_site_whose_machines_are_all_gone() {
     if skipped(missing().or(postgres::missing())) {
         return;

@@ -75,8 +75,8 @@ fn lose_and_restore(flags: &[&str]) -> u32 {
     value("blog")
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_restore_takes_lost_and_intact_stores_to_one_point() {
     if skipped(postgres::missing()) {
         return;
@@ -84,8 +84,8 @@ fn a_restore_takes_lost_and_intact_stores_to_one_point() {
     assert_eq!(lose_and_restore(&[]), 1);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn only_lost_keeps_the_intact_stores() {
     if skipped(postgres::missing()) {
         return;

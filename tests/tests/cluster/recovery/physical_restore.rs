@@ -43,8 +43,8 @@ fn replicas_on_disk(cluster: &Cluster, node: &str) -> usize {
     dirs.into_iter().flatten().flatten().flatten().filter(|it| it.file_name() != "tmp").count()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_postgresql_database_whose_dump_cannot_be_loaded_is_restored() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.create_database_on("postgres", "shop", 0);
@@ -73,8 +73,8 @@ fn a_postgresql_database_whose_dump_cannot_be_loaded_is_restored() {
     assert_eq!(sql(&cluster, "copy", rebuilt), "t_city_key");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn shards_with_checks_that_no_longer_hold_are_restored_separately_and_joined() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.create_database("shop", 0);
@@ -105,8 +105,8 @@ fn shards_with_checks_that_no_longer_hold_are_restored_separately_and_joined() {
     }
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_open_session_reads_the_restored_rows() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.create_database("shop", 0);
@@ -176,20 +176,20 @@ fn restore_in_place_and_fail_over(engine: &str) {
     assert_eq!(sql(&cluster, "copy", ROWS), "3|13");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_restored_embedded_database_fails_over_and_is_backed_up() {
     restore_in_place_and_fail_over("embedded");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_restored_postgresql_database_fails_over_and_is_backed_up() {
     restore_in_place_and_fail_over("postgres");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_restore_whose_node_dies_leaves_the_database_unchanged() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database("shop", 2);
@@ -220,8 +220,8 @@ fn a_restore_whose_node_dies_leaves_the_database_unchanged() {
 }
 
 /// The benchmark checks the rows and the memory. Its rates are only printed.
+// test: slice
 #[test]
-#[ignore = "long"]
 fn databases_beyond_the_size_of_a_transaction_are_restored_in_bounded_memory() {
     let mut bench =
         Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/bench/bench-restore.py"));

@@ -110,8 +110,8 @@ fn tamper(path: &Path) {
     fs::write(path, bytes).unwrap();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     let site = Site::start();
     let before = utc_now();
@@ -154,8 +154,8 @@ fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     assert_eq!(site.sum("n1", "shop"), "5");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn bad_input_leaves_the_data_directory_alone() {
     let mut site = Site::start();
     let (other, other_key) = (format!("{}2", site.target), format!("{}2", site.key));
@@ -182,8 +182,8 @@ fn bad_input_leaves_the_data_directory_alone() {
     );
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_same_command_resumes_a_restore_and_never_repeats_it() {
     let mut site = Site::start();
     site.cluster.create_database("notes", 0);
@@ -223,8 +223,8 @@ fn the_same_command_resumes_a_restore_and_never_repeats_it() {
     assert_eq!(site.sum("n2", "shop"), "3");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_shorter_retention_waits_for_a_day_unless_it_is_confirmed() {
     let Site { cluster, target, key } = Site::start();
     let minutes = || {
@@ -244,8 +244,8 @@ fn a_shorter_retention_waits_for_a_day_unless_it_is_confirmed() {
     assert_eq!(minutes(), [Some(3), None]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn databases_are_backed_up_restored_and_removed_through_a_node_without_a_replica() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.make_token(1);

@@ -27,8 +27,8 @@ fn file_mib(cluster: &Cluster, node: &str) -> u64 {
     files.flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>() >> 20
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_new_primary_compacts_what_its_predecessor_has_deleted() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database(APP, 2);
@@ -45,8 +45,8 @@ fn a_new_primary_compacts_what_its_predecessor_has_deleted() {
     assert_eq!(sql(&cluster, APP, INTACT).trim(), "50");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn an_only_replica_that_refuses_writes_is_compacted_and_accepts_them_again() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(1));
     let Some(disk) = SmallDisk::mount(&cluster.data("n1"), 320) else { return };
@@ -71,8 +71,8 @@ fn an_only_replica_that_refuses_writes_is_compacted_and_accepts_them_again() {
     assert_eq!(sql(&cluster, APP, INTACT).trim(), "50");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_backlog_leaves_space_for_uploads_and_returns_its_own() {
     let mut cluster = Cluster::empty(Cluster::builder().nodes(1));
     let Some(disk) = SmallDisk::mount(&cluster.data("n1"), 900) else { return };

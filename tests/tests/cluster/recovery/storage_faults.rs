@@ -165,48 +165,50 @@ fn column(fault: Fault) {
     }
 }
 
+// test: slice, slow
 #[test]
 fn a_hung_disk() {
     column(Fault::Hang);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_slow_disk() {
     column(Fault::Slow);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn an_io_error() {
     column(Fault::IoError);
 }
 
+// test: slice, slow
 #[test]
 fn flipped_bits() {
     column(Fault::BitFlip);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn truncated_files() {
     column(Fault::Truncation);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn deleted_files() {
     column(Fault::Deletion);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_reverted_snapshot() {
     column(Fault::Revert);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn writes_that_an_unnoticed_revert_lost_are_set_aside() {
     if skipped(postgres::missing()) {
         return;
@@ -245,8 +247,8 @@ fn writes_that_an_unnoticed_revert_lost_are_set_aside() {
     assert_eq!(site.sql("shop", "SET rung.read = linearizable; SELECT v FROM t"), lost.values);
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn all_nodes_return_from_snapshots_of_different_moments() {
     if skipped(postgres::missing()) {
         return;
@@ -268,8 +270,8 @@ fn all_nodes_return_from_snapshots_of_different_moments() {
     site.verify();
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_clone_is_refused_and_a_stall_of_all_disks_moves_nothing() {
     let mut cluster = Cluster::builder().nodes(3).argument("--simulate-links").start();
     let doctor = |cluster: &Cluster, text| {

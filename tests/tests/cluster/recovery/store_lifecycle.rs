@@ -25,8 +25,8 @@ fn stores(cluster: &Cluster) -> Vec<StoreInfo> {
     serde_json::from_str(&cluster.ctl(&["top", "--stores", "-o", "json"]).expect(0).stdout).unwrap()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_failed_restore_changes_no_store_and_the_next_one_switches_all() {
     let (cluster, runtime) = (Cluster::builder().nodes(3).start(), Runtime::new().unwrap());
     deploy(&cluster, "shop", &format!("{SHOP}[queue]\n[redis]\n{VOLUME}"));
@@ -80,8 +80,8 @@ fn a_failed_restore_changes_no_store_and_the_next_one_switches_all() {
     assert_has("newer", &["newer"]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_backup_of_a_removed_app_has_the_key_to_its_data() {
     let cluster = Cluster::builder().nodes(1).start();
     let manifest = format!("{SHOP}[env]\nKEY = {{ random = 32 }}");
@@ -96,8 +96,8 @@ fn the_backup_of_a_removed_app_has_the_key_to_its_data() {
     assert_eq!(shell(&cluster, "echo $KEY | cksum"), key);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_node_that_reboots_under_writes_needs_no_snapshot() {
     let mut cluster = Cluster::builder().nodes(3).start();
     cluster.create_database("shop", 2);
@@ -130,8 +130,8 @@ fn a_node_that_reboots_under_writes_needs_no_snapshot() {
     assert!(file.exists(), "a snapshot has replaced the file");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_volume_cannot_take_the_space_of_other_stores() {
     let mut cluster = Cluster::empty(Cluster::builder().alone());
     let Some(_disk) = SmallDisk::mount(&cluster.data("n1"), 900) else { return };

@@ -62,6 +62,7 @@ fn overview(cluster: &Cluster, node: &str) -> CacheOverview {
     serde_json::from_str(&cluster.ctl_of(node, &["cache", "-o", "json"]).expect(0).stdout).unwrap()
 }
 
+// test: default
 #[test]
 fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
     if skipped(clients::missing()) {
@@ -138,8 +139,8 @@ fn losing_a_node_loses_its_part_of_the_keys_and_no_service() {
     clients::run_on_cache(&url, "cache_client.js").saying("node-redis");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_graceful_restart_hands_the_keys_over() {
     // With two data centers the only cache node can move to the other one.
     let mut cluster = Cluster::builder().nodes(3).dcs(&["east", "west"]).alone().start();

@@ -205,6 +205,7 @@ fn attack(cluster: &mut Cluster, load: &Load) {
     load.expect_progress(None);
 }
 
+// test: default
 #[test]
 fn redis_is_linearizable_while_primaries_are_killed_cut_off_and_replaced() {
     let builder = Cluster::builder().nodes(3).dcs(&DCS).argument("--simulate-links");

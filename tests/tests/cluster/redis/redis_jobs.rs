@@ -117,8 +117,8 @@ fn finish(producers: [Process; 4]) {
     }
 }
 
+// test: long
 #[test]
-#[ignore = "installs job libraries from PyPI and npm: scripts/test.sh long"]
 fn every_acknowledged_job_of_bullmq_sidekiq_rq_and_celery_runs() {
     let mut cluster = Cluster::builder().nodes(3).alone().start();
     cluster.deploy_hello(&Hello { instances: 1, web: "\n[redis]", ..Hello::default() });

@@ -36,8 +36,8 @@ fn status(cluster: &Cluster, node: &str, port: u16, path: &str) -> String {
     format!("{} {}", answer.status, status.unwrap_or("-").split(';').next().unwrap_or_default())
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn what_apps_allow_is_kept_until_it_is_purged_everywhere() {
     let mut cluster = Cluster::builder().nodes(3).start();
     deploy(&mut cluster);
@@ -150,6 +150,7 @@ fn look(servers: &[IpAddr], path: &str) -> Result<(), String> {
     Err(why)
 }
 
+// test: slice
 #[test]
 fn nobody_who_looks_up_an_edge_notices_that_others_die() {
     let mut cluster = Cluster::builder().nodes(5).alone().start();

@@ -16,8 +16,8 @@ fn identities(cluster: &Cluster) -> Vec<Vec<u8>> {
     names.iter().map(|name| fs::read(file(name)).expect("an identity")).collect()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn certificates_of_seconds_renew_and_a_node_that_was_down_past_its_own_comes_back() {
     let argument = format!("--certificate-lifetime={}", LIFETIME.as_secs());
     let mut cluster = Cluster::builder().nodes(3).argument(&argument).start();
@@ -50,8 +50,8 @@ fn certificates_of_seconds_renew_and_a_node_that_was_down_past_its_own_comes_bac
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_cluster_that_was_off_for_longer_than_its_certificates_live_starts_again() {
     let argument = format!("--certificate-lifetime={}", LIFETIME.as_secs());
     // The fourth does not vote.

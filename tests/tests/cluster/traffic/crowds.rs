@@ -85,8 +85,8 @@ fn routes(cluster: &Cluster, app: &str) -> TrafficTop {
     serde_json::from_str(&top.stdout).expect("routes")
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_crowd_is_reported_and_restarts_nothing_but_a_hang_does() {
     let mut cluster = Cluster::builder().nodes(1).start();
     deploy_shop(&mut cluster, "idle_timeout = '20s'\n[cdn]");
@@ -112,8 +112,8 @@ fn a_crowd_is_reported_and_restarts_nothing_but_a_hang_does() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_bad_release_is_rolled_back_and_a_good_one_is_not() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let folder = deploy_shop(&mut cluster, "instances = 3");
@@ -131,8 +131,8 @@ fn a_bad_release_is_rolled_back_and_a_good_one_is_not() {
     });
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_private_service_is_logged_and_measured_and_clients_can_be_blocked() {
     let mut cluster = Cluster::builder().nodes(1).start();
     deploy(&mut cluster, "name = 'api'", "private = true");

@@ -156,8 +156,8 @@ fn add_secondary(cluster: &Cluster) -> String {
     key.trim().to_owned()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn clients_reach_the_near_data_center_through_unbound_and_fail_over() {
     if skipped((!Path::new(UNBOUND).exists()).then_some("unbound is not installed")) {
         return;

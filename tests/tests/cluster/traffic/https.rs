@@ -27,8 +27,8 @@ fn certificates(cluster: &Cluster) -> Certificates {
     serde_json::from_str(&listed.stdout).expect("certificates")
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let folder = cluster.hello(&Hello::default());
@@ -108,8 +108,8 @@ fn domains_get_certificates_by_themselves_and_every_balancer_shows_them() {
     eventually("it is gone", SOON, || shown(&cluster, "n1", &root).is_none());
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_certificate_of_ones_own_is_shown_for_all_its_names() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

@@ -32,6 +32,7 @@ fn balancers(cluster: &Cluster) -> Vec<(String, String)> {
     nodes.map(|node| (node.name, node.dc)).collect()
 }
 
+// test: slice
 #[test]
 fn dig_finds_the_balancers_near_first_and_not_those_that_died() {
     let mut cluster = Cluster::builder().start();

@@ -154,8 +154,8 @@ fn resolve(cluster: &Cluster, server: &str, name: &str) -> Vec<String> {
     addresses
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn https_is_served_through_nat_over_ipv4_and_ipv6_behind_nginx() {
     if skipped(missing()) {
         return;

@@ -28,6 +28,7 @@ fn remote_instance() -> (Cluster, String) {
     (cluster, lb)
 }
 
+// test: ci
 #[test]
 fn a_remote_instance_is_served_over_every_protocol() {
     let (cluster, lb) = remote_instance();
@@ -93,8 +94,8 @@ fn https_and_http_2_are_served_to_clients(cluster: &Cluster, lb: &str) {
     assert_eq!(got, wanted, "{said}");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn requests_that_are_ambiguous_are_refused_and_unknown_hosts_told_so() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let address = cluster.http("n1");
@@ -121,8 +122,8 @@ fn requests_that_are_ambiguous_are_refused_and_unknown_hosts_told_so() {
     assert!(answer.stdout.to_ascii_lowercase().contains("x-request-id:"), "{answer}");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn apps_listen_on_loopback_only_or_do_not_pass_their_gate() {
     let mut cluster = Cluster::builder().nodes(1).start();
     cluster.deploy_hello(&Hello::default());

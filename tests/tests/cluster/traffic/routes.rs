@@ -7,8 +7,8 @@ use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, run};
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn apps_share_a_domain_by_paths_and_limit_their_clients() {
     let mut cluster = Cluster::builder().alone().start();
     cluster.deploy_hello(&Hello { instances: 1, ..Hello::default() });

@@ -63,8 +63,8 @@ fn load(cluster: &Cluster, connections: usize, every: Option<Duration>) -> Load 
     Load::start(cluster.http("n1"), "counter.test", Plan { connections, every })
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
     let mut cluster = Cluster::builder().nodes(3).argument(QUICKLY).start();
     deploy(&mut cluster, "");
@@ -95,8 +95,8 @@ fn instances_follow_a_step_of_load_up_and_down_and_no_request_fails() {
     assert!(events.contains("counter/web from 1 to "), "{events}");
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn workers_are_as_many_as_somebody_says_from_none_and_back() {
     let mut cluster = Cluster::builder().nodes(3).argument(QUICKLY).start();
     deploy(&mut cluster, WORKER);
@@ -151,8 +151,8 @@ fn waiting(cluster: &Cluster, queue: &str) -> u64 {
     queues.find(|one| one["name"] == queue).map_or(0, |one| one["ready"].as_u64().unwrap())
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn workers_follow_their_queue_from_none_and_back_and_finish_their_jobs() {
     let mut cluster = Cluster::builder().nodes(3).argument(QUICKLY).start();
     deploy(&mut cluster, CHORES);
@@ -181,8 +181,8 @@ instances = "0..1"
 drain_timeout = "1s"
 "#;
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn scale_in_lets_a_busy_worker_finish_while_its_discovered_queue_wakes_another() {
     let mut cluster = Cluster::builder().nodes(1).argument("--scale-down-after=1").start();
     deploy(&mut cluster, HELPER);

@@ -22,6 +22,7 @@ fn start() -> (Cluster, JobLoad) {
     (cluster, load)
 }
 
+// test: default
 #[test]
 fn no_confirmed_job_is_lost_or_doubled_when_leaders_are_killed() {
     let (mut cluster, load) = start();
@@ -37,8 +38,8 @@ fn no_confirmed_job_is_lost_or_doubled_when_leaders_are_killed() {
     load.end().expect_sound();
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn confirmed_jobs_survive_the_end_of_all_nodes() {
     let (mut cluster, load) = start();
     let nodes = cluster.running();
@@ -50,6 +51,7 @@ fn confirmed_jobs_survive_the_end_of_all_nodes() {
     load.end().expect_sound();
 }
 
+// test: slice
 #[test]
 fn a_replay_finds_every_dead_letter_that_was_just_listed() {
     if skipped(clients::missing()) {
@@ -88,6 +90,7 @@ fn broker_switches(pid: u32) -> Vec<u64> {
     statuses.filter(|status| status.starts_with("Name:\trung-broker")).map(switches).collect()
 }
 
+// test: slice
 #[test]
 fn apps_use_separate_broker_threads_and_small_checkpoints() {
     const JOBS: u64 = 100;

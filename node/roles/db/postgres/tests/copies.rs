@@ -1,6 +1,8 @@
 //! Copies of one database, each with a real server: all in this process, with a ledger that
 //! they share in the place of a Raft group.
 
+// test: ci, slow
+
 mod lab;
 mod offsite;
 mod operations;

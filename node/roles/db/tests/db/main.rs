@@ -1,5 +1,7 @@
 //! Clients against nodes of one process: real sockets, real meshes, real files.
 
+// test: ci, slow
+
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod barriers;

@@ -1,5 +1,7 @@
 //! The web role with real processes.
 
+// test: default, containers
+
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod actors;

@@ -5,6 +5,8 @@
 //! chooses the troubles and what clients do, not the moments at which the threads of
 //! a copy run, so it need not repeat a run exactly.
 
+// test: default, exclusive
+
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod clients;

@@ -62,6 +62,7 @@ fn assert_clean(deployed: Run) {
     assert!(!deployed.says("fix:") && !deployed.says("not checked"), "{deployed}");
 }
 
+// test: slice
 #[test]
 fn a_migration_that_misses_the_database_is_reported() {
     let mut cluster = Cluster::builder().nodes(1).start();
@@ -82,8 +83,8 @@ fn a_migration_that_misses_the_database_is_reported() {
     assert_eq!(schemes, "postgresql+psycopg postgres\n");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn every_node_warns_about_files_that_were_just_written() {
     let mut cluster = Cluster::builder().nodes(2).start();
     let folder = shop(&mut cluster, "/usr/bin/python3 app.py", "instances = 1");
@@ -101,8 +102,8 @@ fn every_node_warns_about_files_that_were_just_written() {
     assert_clean(cluster.ctl(&["env", "set", "shop", "A=1"]));
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_release_whose_pages_would_fail_is_stopped() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let write = |folder: &str, name, text| fs::write(format!("{folder}/{name}"), text).unwrap();
@@ -137,8 +138,8 @@ fn a_release_whose_pages_would_fail_is_stopped() {
     cluster.ctl(&["deploy", &folder]).expect(0).saying(warning);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn the_named_page_must_be_served_with_its_assets() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let mut deploy = |page: &str| {
@@ -173,8 +174,8 @@ fn deploy_project(cluster: &mut Cluster, project: &str, sections: &str) -> Run {
     cluster.ctl(&["deploy", &folder])
 }
 
+// test: long
 #[test]
-#[ignore = "long"]
 fn django_rails_and_laravel_report_their_effective_settings() {
     let packages = ["/var/lib/dpkg/info/ruby-rails.list", "/usr/share/php/Illuminate/Foundation"];
     let absent = packages.into_iter().find(|path| !Path::new(path).exists());

@@ -36,8 +36,8 @@ fn exit_code(mut ctl: Child) -> Option<i32> {
     until("ctl exits", SOON, || ctl.try_wait().unwrap()).code()
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_command_on_another_node_behaves_like_a_local_one() {
     let mut cluster = Cluster::builder().nodes(2).start();
     cluster.ctl(&["node", "cordon", "n1"]).expect(0);

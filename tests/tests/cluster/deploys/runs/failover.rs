@@ -49,8 +49,8 @@ fn kill_and_restart(cluster: &mut Cluster, node: &str) {
     cluster.wait_settled();
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_cron_job_fires_once_per_minute_while_the_leader_is_killed_five_times() {
     let (mut cluster, marks) = (Cluster::builder().nodes(3).start(), Marks::new());
     cluster.wait_settled();
@@ -91,8 +91,8 @@ fn minutes(marks: &Marks) -> Vec<u64> {
     marks.lines().iter().map(|line| line.parse::<u64>().unwrap() / 60).collect()
 }
 
+// test: slice, slow
 #[test]
-#[ignore = "long"]
 fn a_release_command_never_runs_twice_when_the_leader_its_node_or_its_actor_dies() {
     let mut cluster = Cluster::builder().nodes(3).argument("--simulate-links").start();
     let marks = Marks::new();

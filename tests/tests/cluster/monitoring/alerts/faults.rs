@@ -54,8 +54,8 @@ enum Fault {
 /// A fault, the rule and subject of its alert, and a part of the first finding.
 type Case = (Fault, &'static str, &'static str, &'static str);
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn failures_of_processes_are_noticed() {
     let mut site = Site::start(1, PROCESSES);
     site.check(&[
@@ -68,8 +68,8 @@ fn failures_of_processes_are_noticed() {
     assert_eq!(site.webhook.of("process-down").len(), 6, "the recycled worker raises no alert");
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn failures_of_tiers_are_noticed() {
     let mut site = Site::start(1, STORES);
     site.cluster.ctl(&["scale", "cdn", "1"]).expect(0);
@@ -85,8 +85,8 @@ fn failures_of_tiers_are_noticed() {
     ]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn a_failure_of_postgresql_is_noticed_before_the_worker_that_it_crashes() {
     if skipped(postgres::missing()) {
         return;
@@ -101,8 +101,8 @@ fn a_failure_of_postgresql_is_noticed_before_the_worker_that_it_crashes() {
     )]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn failures_of_other_nodes_are_noticed() {
     Site::start(3, "[worker.idle]\ncommand = 'sleep 9999'\n[queue]\n").check(&[
         (Port("n2", 5672), "role-down", "queue", "queue on n2"),
@@ -111,8 +111,8 @@ fn failures_of_other_nodes_are_noticed() {
     ]);
 }
 
+// test: slice
 #[test]
-#[ignore = "long"]
 fn heartbeats_repeat_and_a_monitor_that_refuses_them_is_a_problem() {
     let cluster = Cluster::builder().nodes(1).start();
     let monitor = TcpListener::bind((cluster.ip("n1"), 0)).unwrap();

@@ -1,5 +1,7 @@
 //! Real clients against the servers of nodes with real brokers.
 
+// test: ci
+
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod alarms;
