@@ -119,43 +119,46 @@ impl Group {
     /// All but [`ProposeError::OutcomeUnknown`] say that the entry was not
     /// proposed. When the deadline passes, or the future is dropped, the entry
     /// may still be applied later.
-    pub async fn propose(
+    pub fn propose(
         &self,
         payload: Bytes,
         deadline: Duration,
-    ) -> Result<Applied, ProposeError> {
-        let until = Instant::now() + deadline;
-        let inner = &*self.0;
-        let limit = inner.config.max_payload;
-        if payload.len() > limit {
-            return Err(ProposeError::TooLarge { bytes: payload.len(), limit });
-        }
-        self.may_propose()?;
-        let size = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        let _turn = inner.waiting.try_acquire().map_err(|_| ProposeError::Overloaded)?;
-        let _room =
-            inner.waiting_bytes.try_acquire_many(size).map_err(|_| ProposeError::Overloaded)?;
-        let renewal = self.renew_raft_lease(inner.config.election_max() * 7 / 8);
-        if timeout_at(until, renewal).await.is_err() || self.has_lost_quorum() {
-            return Err(self.no_quorum());
-        }
-        let write = inner.raft.client_write(entry::proposal(&payload));
-        match timeout_at(until, write).await {
-            Ok(Ok(response)) => {
-                Ok(Applied { index: response.log_id.index, answer: replica::answer(response.data) })
+    ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+        Box::pin(async move {
+            let until = Instant::now() + deadline;
+            let inner = &*self.0;
+            let limit = inner.config.max_payload;
+            if payload.len() > limit {
+                return Err(ProposeError::TooLarge { bytes: payload.len(), limit });
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))))
-                if to.reason == ForwardReason::LeaseExpired =>
-            {
-                Err(self.no_quorum())
+            self.may_propose()?;
+            let size = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+            let _turn = inner.waiting.try_acquire().map_err(|_| ProposeError::Overloaded)?;
+            let _room =
+                inner.waiting_bytes.try_acquire_many(size).map_err(|_| ProposeError::Overloaded)?;
+            let renewal = self.renew_raft_lease(inner.config.election_max() * 7 / 8);
+            if timeout_at(until, renewal).await.is_err() || self.has_lost_quorum() {
+                return Err(self.no_quorum());
             }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
-                Err(ProposeError::NotLeader { leader: known_leader(to.leader_id) })
+            let write = inner.raft.client_write(entry::proposal(&payload));
+            match timeout_at(until, write).await {
+                Ok(Ok(response)) => Ok(Applied {
+                    index: response.log_id.index,
+                    answer: replica::answer(response.data),
+                }),
+                Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))))
+                    if to.reason == ForwardReason::LeaseExpired =>
+                {
+                    Err(self.no_quorum())
+                }
+                Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
+                    Err(ProposeError::NotLeader { leader: known_leader(to.leader_id) })
+                }
+                // Both when the group stops with the entry in its log and when the
+                // entry gave way to another leader's.
+                Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
             }
-            // Both when the group stops with the entry in its log and when the
-            // entry gave way to another leader's.
-            Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
-        }
+        })
     }
 
     fn no_quorum(&self) -> ProposeError {

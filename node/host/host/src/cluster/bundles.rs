@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use rung_api::BundleStored;
 use rung_bundle::archive::find_manifest;
@@ -70,21 +71,23 @@ impl Bundles {
     ///
     /// # Errors
     /// When no peer that is up has it, or the disk fails.
-    pub async fn fetch(&self, digest: Digest) -> Result<(), String> {
-        if self.store.has(digest) {
-            return Ok(());
-        }
-        let mut last = "no other node is up".to_owned();
-        for peer in self.peers() {
-            match self.pull(peer, digest).await {
-                Ok(()) => {
-                    tracing::info!(%digest, %peer, "fetched a bundle");
-                    return Ok(());
-                }
-                Err(why) => last = why,
+    pub fn fetch(&self, digest: Digest) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            if self.store.has(digest) {
+                return Ok(());
             }
-        }
-        Err(format!("no node provided the bundle {digest}: {last}"))
+            let mut last = "no other node is up".to_owned();
+            for peer in self.peers() {
+                match self.pull(peer, digest).await {
+                    Ok(()) => {
+                        tracing::info!(%digest, %peer, "fetched a bundle");
+                        return Ok(());
+                    }
+                    Err(why) => last = why,
+                }
+            }
+            Err(format!("no node provided the bundle {digest}: {last}"))
+        })
     }
 
     async fn pull(&self, peer: NodeId, digest: Digest) -> Result<(), String> {

@@ -6,6 +6,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rung_consensus::{Consensus, Group, GroupConfig, GroupStatus, OpenError, ProposeError};
 use rung_control_plane::state::formats;
 use rung_control_plane::state::sealed::ClusterKey;
@@ -309,37 +310,41 @@ impl Control {
     ///
     /// # Errors
     /// The refusal of the state machine, or why it was not committed.
-    pub async fn propose(
-        &self,
+    pub fn propose<'a>(
+        &'a self,
         command: Command,
-        by: &str,
+        by: &'a str,
         if_index: Option<u64>,
-    ) -> Result<Answer, ProposeFailure> {
-        let Some(group) = self.group() else {
-            return Err(ProposeFailure::NotLeader(self.leadership().leader));
-        };
-        if command.format() > self.state().format {
-            return Err(ProposeFailure::Refused(formats::not_yet("this", &[])));
-        }
-        let _admitted = match if_index {
-            None => self.contention.admit().await,
-            // Waiting for another change would guarantee its refusal.
-            Some(_) => None,
-        };
-        let proposal = Proposal { at_ms: now_ms(), if_index, by: by.to_owned(), command };
-        let payload = Bytes::from(encoding::encode(&proposal));
-        match group.propose(payload, PROPOSE).await {
-            Ok(applied) => {
-                let outcome: Outcome = encoding::decode(&applied.answer).map_err(|error| {
-                    let failure =
-                        Failure::new(Code::Internal, "the result of a change cannot be decoded");
-                    ProposeFailure::Refused(failure.because(error))
-                })?;
-                outcome.map_err(ProposeFailure::Refused)
+    ) -> BoxFuture<'a, Result<Answer, ProposeFailure>> {
+        Box::pin(async move {
+            let Some(group) = self.group() else {
+                return Err(ProposeFailure::NotLeader(self.leadership().leader));
+            };
+            if command.format() > self.state().format {
+                return Err(ProposeFailure::Refused(formats::not_yet("this", &[])));
             }
-            Err(ProposeError::NotLeader { leader }) => Err(ProposeFailure::NotLeader(leader)),
-            Err(error) => Err(ProposeFailure::Refused(Failure::from(&error))),
-        }
+            let _admitted = match if_index {
+                None => self.contention.admit().await,
+                // Waiting for another change would guarantee its refusal.
+                Some(_) => None,
+            };
+            let proposal = Proposal { at_ms: now_ms(), if_index, by: by.to_owned(), command };
+            let payload = Bytes::from(encoding::encode(&proposal));
+            match group.propose(payload, PROPOSE).await {
+                Ok(applied) => {
+                    let outcome: Outcome = encoding::decode(&applied.answer).map_err(|error| {
+                        let failure = Failure::new(
+                            Code::Internal,
+                            "the result of a change cannot be decoded",
+                        );
+                        ProposeFailure::Refused(failure.because(error))
+                    })?;
+                    outcome.map_err(ProposeFailure::Refused)
+                }
+                Err(ProposeError::NotLeader { leader }) => Err(ProposeFailure::NotLeader(leader)),
+                Err(error) => Err(ProposeFailure::Refused(Failure::from(&error))),
+            }
+        })
     }
 
     /// Asks the leader, wherever it is; looks for it for a while when nobody

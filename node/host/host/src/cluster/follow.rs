@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rand::seq::SliceRandom;
 use rung_control_plane::State;
 use rung_proto::format::FORMAT;
@@ -140,10 +141,12 @@ async fn write_frame(stream: &mut MeshStream, frame: &FollowFrame) -> std::io::R
 }
 
 /// Serves a follower from this node's replica, until either has enough.
-pub async fn serve(control: Control, mut stream: MeshStream) {
-    if serve_frames(&control, &mut stream).await.is_err() || control.group().is_none() {
-        stream.abort(CODE_NOT_A_VOTER);
-    }
+pub fn serve(control: Control, mut stream: MeshStream) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if serve_frames(&control, &mut stream).await.is_err() || control.group().is_none() {
+            stream.abort(CODE_NOT_A_VOTER);
+        }
+    })
 }
 
 async fn serve_frames(control: &Control, stream: &mut MeshStream) -> std::io::Result<()> {

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rung_api::{BackupSecrets, BackupTarget};
 pub use rung_backup_setup::{
     Credentials, RecoveryKey, RepositoryError, parse_credentials, parse_target, refuse_url,
@@ -216,41 +217,56 @@ impl Repository {
     }
 
     /// Fails if the contents exceed `max_bytes`.
-    pub async fn get(&self, name: &str, max_bytes: u64) -> Result<Bytes> {
-        let name = self.full_name(name)?;
-        let sink = Decrypting::new(&self.shared.key, &name, MemorySink::new(&name, max_bytes));
-        self.shared.backend.get(&name, SUFFIX, sink).await
+    pub fn get<'a>(&'a self, name: &'a str, max_bytes: u64) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let name = self.full_name(name)?;
+            let sink = Decrypting::new(&self.shared.key, &name, MemorySink::new(&name, max_bytes));
+            self.shared.backend.get(&name, SUFFIX, sink).await
+        })
     }
 
     /// Creates or replaces `path` only after the whole object has been verified and synced.
-    pub async fn get_file(&self, name: &str, path: &Path) -> Result<()> {
-        let name = self.full_name(name)?;
-        let sink = Decrypting::new(&self.shared.key, &name, FileSink::new(path));
-        self.shared.backend.get(&name, SUFFIX, sink).await
+    pub fn get_file<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let name = self.full_name(name)?;
+            let sink = Decrypting::new(&self.shared.key, &name, FileSink::new(path));
+            self.shared.backend.get(&name, SUFFIX, sink).await
+        })
     }
 
     /// Reads and authenticates a whole object. Returns false if it is missing or damaged.
-    pub async fn is_intact(&self, name: &str) -> Result<bool> {
-        let name = self.full_name(name)?;
-        let sink = Decrypting::new(&self.shared.key, &name, Discard);
-        match self.shared.backend.get(&name, SUFFIX, sink).await {
-            Err(error) if error.is_damage() => Ok(false),
-            result => result.map(|()| true),
-        }
+    pub fn is_intact<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let name = self.full_name(name)?;
+            let sink = Decrypting::new(&self.shared.key, &name, Discard);
+            match self.shared.backend.get(&name, SUFFIX, sink).await {
+                Err(error) if error.is_damage() => Ok(false),
+                result => result.map(|()| true),
+            }
+        })
     }
 
     /// Succeeds also if there is no such object.
-    pub async fn delete(&self, name: &str) -> Result<()> {
-        let name = self.full_name(name)?;
-        self.check_owner().await?;
-        self.shared.backend.delete(&format!("{name}{SUFFIX}")).await
+    pub fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let name = self.full_name(name)?;
+            self.check_owner().await?;
+            self.shared.backend.delete(&format!("{name}{SUFFIX}")).await
+        })
     }
 
-    async fn store(&self, name: &str, data: Box<dyn Read + Send>, size: Option<u64>) -> Result<()> {
-        let name = self.full_name(name)?;
-        self.check_owner().await?;
-        let encrypted = Box::new(Encryptor::new(&self.shared.key, &name, data));
-        self.shared.backend.put(&format!("{name}{SUFFIX}"), encrypted, size).await
+    fn store<'a>(
+        &'a self,
+        name: &'a str,
+        data: Box<dyn Read + Send>,
+        size: Option<u64>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let name = self.full_name(name)?;
+            self.check_owner().await?;
+            let encrypted = Box::new(Encryptor::new(&self.shared.key, &name, data));
+            self.shared.backend.put(&format!("{name}{SUFFIX}"), encrypted, size).await
+        })
     }
 
     async fn check_owner(&self) -> Result<()> {

@@ -1,55 +1,71 @@
 //! Listings in the order of names, which differs from the target's order because of the suffix.
 
+use futures_util::future::BoxFuture;
+
 use crate::{Entry, Repository, RepositoryError, Result, SUFFIX, is_plain_path};
 
 const PAGE_ENTRIES: usize = 1000;
 
 impl Repository {
     /// All objects whose names start with `prefix`, also in subfolders, sorted by name.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>> {
-        let (stored, _) = self.shared.backend.list(&self.full_prefix(prefix)?, "", None).await?;
-        Ok(self.entries(stored, prefix, ""))
+    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Entry>>> {
+        Box::pin(async move {
+            let (stored, _) =
+                self.shared.backend.list(&self.full_prefix(prefix)?, "", None).await?;
+            Ok(self.entries(stored, prefix, ""))
+        })
     }
 
     /// The first entries of [`Repository::list`] whose names are greater than `after`: at most
     /// 1000, and none only at the end.
-    pub async fn list_page(&self, prefix: &str, after: &str) -> Result<Vec<Entry>> {
-        let (backend, full_prefix) = (&self.shared.backend, self.full_prefix(prefix)?);
-        let mut cursor = if after.is_empty() { String::new() } else { self.folder.clone() + after };
-        loop {
-            let (mut stored, more) =
-                backend.list(&full_prefix, &cursor, Some(PAGE_ENTRIES)).await?;
-            let last = stored.last().map(|entry| entry.name.clone()).filter(|_| more);
-            // `a` precedes `a-1`, but `a.age` follows `a-1.age` and may be on a later page.
-            if let Some(last) = &last {
-                for (end, _) in last.char_indices().filter(|(end, _)| *end >= full_prefix.len()) {
-                    let (name, key) = (&last[..end], format!("{}{SUFFIX}", &last[..end]));
-                    if key > *last && name.get(self.folder.len()..).is_some_and(|it| it > after) {
-                        let (found, _) = backend.list(&key, "", Some(1)).await?;
-                        stored.extend(found.into_iter().filter(|entry| entry.name == key));
+    pub fn list_page<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Entry>>> {
+        Box::pin(async move {
+            let (backend, full_prefix) = (&self.shared.backend, self.full_prefix(prefix)?);
+            let mut cursor =
+                if after.is_empty() { String::new() } else { self.folder.clone() + after };
+            loop {
+                let (mut stored, more) =
+                    backend.list(&full_prefix, &cursor, Some(PAGE_ENTRIES)).await?;
+                let last = stored.last().map(|entry| entry.name.clone()).filter(|_| more);
+                // `a` precedes `a-1`, but `a.age` follows `a-1.age` and may be on a later page.
+                if let Some(last) = &last {
+                    for (end, _) in last.char_indices().filter(|(end, _)| *end >= full_prefix.len())
+                    {
+                        let (name, key) = (&last[..end], format!("{}{SUFFIX}", &last[..end]));
+                        if key > *last && name.get(self.folder.len()..).is_some_and(|it| it > after)
+                        {
+                            let (found, _) = backend.list(&key, "", Some(1)).await?;
+                            stored.extend(found.into_iter().filter(|entry| entry.name == key));
+                        }
                     }
                 }
-            }
-            let mut entries = self.entries(stored, prefix, after);
-            entries.truncate(PAGE_ENTRIES);
-            match last {
-                Some(last) if entries.is_empty() && last > cursor => cursor = last,
-                Some(_) if entries.is_empty() => {
-                    return Err(RepositoryError::Inconsistent { url: self.shared.url.clone() });
+                let mut entries = self.entries(stored, prefix, after);
+                entries.truncate(PAGE_ENTRIES);
+                match last {
+                    Some(last) if entries.is_empty() && last > cursor => cursor = last,
+                    Some(_) if entries.is_empty() => {
+                        return Err(RepositoryError::Inconsistent { url: self.shared.url.clone() });
+                    }
+                    _ => return Ok(entries),
                 }
-                _ => return Ok(entries),
             }
-        }
+        })
     }
 
     /// The sorted names, without slashes, of the folders directly in the folder `prefix`.
-    pub async fn folders(&self, prefix: &str) -> Result<Vec<String>> {
-        let folder = self.folder(prefix).full_prefix("")?;
-        let mut names = self.shared.backend.folders(&folder).await?;
-        names.retain(|name| is_plain_path(name));
-        names.sort_unstable();
-        names.dedup();
-        Ok(names)
+    pub fn folders<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            let folder = self.folder(prefix).full_prefix("")?;
+            let mut names = self.shared.backend.folders(&folder).await?;
+            names.retain(|name| is_plain_path(name));
+            names.sort_unstable();
+            names.dedup();
+            Ok(names)
+        })
     }
 
     fn full_prefix(&self, prefix: &str) -> Result<String> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rung_control_plane::queries::databases::staging::{self, Replication};
 use rung_control_plane::queries::lifecycle::lost_members;
 use rung_control_plane::state::DatabaseRecord;
@@ -91,25 +92,27 @@ impl Replacement {
     ///
     /// # Errors
     /// When it cannot be replicated. The database is unchanged unless the outcome is unknown.
-    pub async fn switch(mut self, bytes: u64) -> Result<(), Failure> {
-        let groups = self.replicate(bytes).await?;
-        self.flush_backup().await;
-        let (host, name) = (&self.storage.host, &self.live.name);
-        let index = commit(host, name, StagingCommand::Switch(groups.clone())).await;
-        let unknown = |what: &str| {
-            Failure::new(Code::OutcomeUnknown, what).next(format!("see `ctl db show {name}`"))
-        };
-        let index = index.map_err(|failure| match is_transient(&failure) {
-            true => unknown("the outcome of the restore is unknown").because(failure),
-            false => failure,
-        })?;
-        self.needs_abort = false;
-        match self.is_deferred()
-            || wait_until(STEP_TIMEOUT, || self.is_serving(&groups, index)).await
-        {
-            true => Ok(()),
-            false => Err(unknown("the restore is committed, but not all nodes serve it yet")),
-        }
+    pub fn switch(mut self, bytes: u64) -> BoxFuture<'static, Result<(), Failure>> {
+        Box::pin(async move {
+            let groups = self.replicate(bytes).await?;
+            self.flush_backup().await;
+            let (host, name) = (&self.storage.host, &self.live.name);
+            let index = commit(host, name, StagingCommand::Switch(groups.clone())).await;
+            let unknown = |what: &str| {
+                Failure::new(Code::OutcomeUnknown, what).next(format!("see `ctl db show {name}`"))
+            };
+            let index = index.map_err(|failure| match is_transient(&failure) {
+                true => unknown("the outcome of the restore is unknown").because(failure),
+                false => failure,
+            })?;
+            self.needs_abort = false;
+            match self.is_deferred()
+                || wait_until(STEP_TIMEOUT, || self.is_serving(&groups, index)).await
+            {
+                true => Ok(()),
+                false => Err(unknown("the restore is committed, but not all nodes serve it yet")),
+            }
+        })
     }
 
     fn staged(&self) -> Result<DatabaseRecord, Failure> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lru::LruCache;
 use rung_db_wire::statistics::count;
 use rung_shard::Cancel;
@@ -34,57 +35,59 @@ const MAX_SMALL_BYTES: usize = 4 * 1024;
 /// Small writes outside transactions are served on `mesh`, the thread that drives the stream, which
 /// saves two wakeups. The shard passes the long ones to its writer. Other requests could delay that
 /// thread's streams, so the session returns to the caller's thread for them.
-pub async fn serve(
+pub fn serve(
     shared: Arc<Shared>,
     peer: PeerIdentity,
     header: Bytes,
     mut stream: MeshStream,
     mesh: Option<Handle>,
-) {
-    match Header::decode(&header).map(|header| header.purpose) {
-        Some(Purpose::Cancel { process, secret }) => {
-            shared.cancel_here(process, secret);
-            let _ = stream.send.finish();
-        }
-        Some(Purpose::Session { database }) => {
-            let local = shared.local_shard(&database);
-            let Some(shard) = local else {
-                stream.abort(CODE_REFUSED);
-                return;
-            };
-            let mut session = Box::new(Served {
-                local: LocalSession::new(&shared, shard, &database),
-                shared,
-                database,
-                frames: Frames::new(stream),
-                known: CallForms::default(),
-                parsed: LruCache::new(PARSED),
-                pending: None,
-            });
-            let result = loop {
-                let mut result =
-                    session.run(|is_small_write| !is_small_write || mesh.is_none()).await;
-                if let Some(mesh) = mesh.as_ref().filter(|_| session.pending.is_some()) {
-                    let writes = async move {
-                        (session.run(|is_small_write| is_small_write).await, session)
-                    };
-                    let Ok(returned) = rung_net::run_on(mesh, Box::pin(writes)).await else {
-                        return;
-                    };
-                    (result, session) = returned;
-                }
-                if session.pending.is_none() {
-                    break result;
-                }
-            };
-            if let Err(error) = result {
-                tracing::debug!(peer = %peer.node, %error, "a database peer connection closed");
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        match Header::decode(&header).map(|header| header.purpose) {
+            Some(Purpose::Cancel { process, secret }) => {
+                shared.cancel_here(process, secret);
+                let _ = stream.send.finish();
             }
-            session.local.rollback().await;
-            session.frames.abort(CODE_ENDED);
+            Some(Purpose::Session { database }) => {
+                let local = shared.local_shard(&database);
+                let Some(shard) = local else {
+                    stream.abort(CODE_REFUSED);
+                    return;
+                };
+                let mut session = Box::new(Served {
+                    local: LocalSession::new(&shared, shard, &database),
+                    shared,
+                    database,
+                    frames: Frames::new(stream),
+                    known: CallForms::default(),
+                    parsed: LruCache::new(PARSED),
+                    pending: None,
+                });
+                let result = loop {
+                    let mut result =
+                        session.run(|is_small_write| !is_small_write || mesh.is_none()).await;
+                    if let Some(mesh) = mesh.as_ref().filter(|_| session.pending.is_some()) {
+                        let writes = async move {
+                            (session.run(|is_small_write| is_small_write).await, session)
+                        };
+                        let Ok(returned) = rung_net::run_on(mesh, Box::pin(writes)).await else {
+                            return;
+                        };
+                        (result, session) = returned;
+                    }
+                    if session.pending.is_none() {
+                        break result;
+                    }
+                };
+                if let Err(error) = result {
+                    tracing::debug!(peer = %peer.node, %error, "a database peer connection closed");
+                }
+                session.local.rollback().await;
+                session.frames.abort(CODE_ENDED);
+            }
+            None => stream.abort(CODE_REFUSED),
         }
-        None => stream.abort(CODE_REFUSED),
-    }
+    })
 }
 
 /// A session of another node.

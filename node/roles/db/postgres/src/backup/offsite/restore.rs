@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_repository::Repository;
 
@@ -31,13 +32,15 @@ const RESERVED_BYTES: u64 = 256 << 20;
 ///
 /// # Errors
 /// When the folder cannot be listed.
-pub async fn restorable_ranges(
+pub fn restorable_ranges(
     folder: &Repository,
-) -> Result<Vec<RangeInclusive<u64>>, OffsiteError> {
-    let mut ranges = plan::ranges(&list_chains(folder).await?);
-    ranges.extend(super::cut::ranges(folder).await?);
-    ranges.sort_by_key(|range| *range.end());
-    Ok(ranges)
+) -> BoxFuture<'_, Result<Vec<RangeInclusive<u64>>, OffsiteError>> {
+    Box::pin(async move {
+        let mut ranges = plan::ranges(&list_chains(folder).await?);
+        ranges.extend(super::cut::ranges(folder).await?);
+        ranges.sort_by_key(|range| *range.end());
+        Ok(ranges)
+    })
 }
 
 /// A base backup and its WAL in a scratch directory. Its methods block on file operations.
@@ -54,45 +57,51 @@ pub struct DownloadedBackup {
 ///
 /// # Errors
 /// When the backup does not cover that time or is damaged, or this machine cannot replay it.
-pub async fn download(
-    folder: &Repository,
+pub fn download<'a>(
+    folder: &'a Repository,
     at_ms: Option<u64>,
-    scratch: &Home,
-) -> Result<DownloadedBackup, OffsiteError> {
-    let plan = plan::restore(&list_chains(folder).await?, at_ms)?;
-    download_plan(folder, plan, 0, scratch).await
+    scratch: &'a Home,
+) -> BoxFuture<'a, Result<DownloadedBackup, OffsiteError>> {
+    Box::pin(async move {
+        let plan = plan::restore(&list_chains(folder).await?, at_ms)?;
+        download_plan(folder, plan, 0, scratch).await
+    })
 }
 
-pub(super) async fn download_plan(
-    folder: &Repository,
+pub(super) fn download_plan<'a>(
+    folder: &'a Repository,
     plan: RestorePlan,
     max_prepared: u32,
-    scratch: &Home,
-) -> Result<DownloadedBackup, OffsiteError> {
-    folder.get(&plan.end_object, 2 * SEGMENT).await?;
-    let name = plan.chain.manifest(plan.base);
-    let manifest = folder.get(&name, MAX_METADATA_BYTES).await?;
-    let Manifest { database, major, bytes } =
-        serde_json::from_slice(&manifest).map_err(|_| OffsiteError::Damaged(name))?;
-    let wal_bytes = plan.end.position - plan.base.start;
-    let parts = [plan.base_bytes, wal_bytes, wal_bytes.min(MAX_REPLAYED_WAL_BYTES), RESERVED_BYTES];
-    let (home, needed) = (scratch.clone(), parts.into_iter().fold(bytes, u64::saturating_add));
-    blocking(move || prepare(&home, major, needed)).await?;
-    download_base(folder, &plan, scratch).await?;
-    download_wal(folder, &plan, &scratch.path().join("wal")).await?;
-    // The server flushes part of a record only up to a page boundary.
-    let ends = plan.pieces.iter().map(|piece| piece.range.end);
-    let min_position = ends.filter(|end| end % PAGE as u64 != 0).max().unwrap_or(plan.base.start);
-    let time = |ms| timestamp(ms).strftime("%Y-%m-%d %H:%M:%S%.3f+00").to_string();
-    let recovery = Recovery {
-        log: scratch.path().to_owned(),
-        timeline: Some(plan.end.timeline),
-        until: plan.stop_ms.map(time),
-        min_position: Some(min_position),
-        max_prepared,
-    };
-    let point_ms = plan.stop_ms.unwrap_or(plan.end.ms);
-    Ok(DownloadedBackup { point_ms, scratch: scratch.clone(), database, recovery })
+    scratch: &'a Home,
+) -> BoxFuture<'a, Result<DownloadedBackup, OffsiteError>> {
+    Box::pin(async move {
+        folder.get(&plan.end_object, 2 * SEGMENT).await?;
+        let name = plan.chain.manifest(plan.base);
+        let manifest = folder.get(&name, MAX_METADATA_BYTES).await?;
+        let Manifest { database, major, bytes } =
+            serde_json::from_slice(&manifest).map_err(|_| OffsiteError::Damaged(name))?;
+        let wal_bytes = plan.end.position - plan.base.start;
+        let parts =
+            [plan.base_bytes, wal_bytes, wal_bytes.min(MAX_REPLAYED_WAL_BYTES), RESERVED_BYTES];
+        let (home, needed) = (scratch.clone(), parts.into_iter().fold(bytes, u64::saturating_add));
+        blocking(move || prepare(&home, major, needed)).await?;
+        download_base(folder, &plan, scratch).await?;
+        download_wal(folder, &plan, &scratch.path().join("wal")).await?;
+        // The server flushes part of a record only up to a page boundary.
+        let ends = plan.pieces.iter().map(|piece| piece.range.end);
+        let min_position =
+            ends.filter(|end| end % PAGE as u64 != 0).max().unwrap_or(plan.base.start);
+        let time = |ms| timestamp(ms).strftime("%Y-%m-%d %H:%M:%S%.3f+00").to_string();
+        let recovery = Recovery {
+            log: scratch.path().to_owned(),
+            timeline: Some(plan.end.timeline),
+            until: plan.stop_ms.map(time),
+            min_position: Some(min_position),
+            max_prepared,
+        };
+        let point_ms = plan.stop_ms.unwrap_or(plan.end.ms);
+        Ok(DownloadedBackup { point_ms, scratch: scratch.clone(), database, recovery })
+    })
 }
 
 fn prepare(scratch: &Home, major: u32, needed: u64) -> Result<(), OffsiteError> {

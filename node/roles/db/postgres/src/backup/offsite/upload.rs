@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rung_repository::{Repository, RepositoryError};
 use rung_runtime::Task;
@@ -64,30 +65,32 @@ pub struct UploadStatus {
 }
 
 /// Backs up the primary until the future is dropped. A change of `flushes` starts a round at once.
-pub async fn upload(
+pub fn upload(
     options: UploadOptions,
     mut flushes: watch::Receiver<u64>,
     status: watch::Sender<UploadStatus>,
-) {
-    let upload_now = Arc::clone(&options.upload_now);
-    let mut uploader = Uploader { options, status, source: None, head: None };
-    let mut is_flush = false;
-    loop {
-        let began = Instant::now();
-        let result = Box::pin(uploader.round(is_flush)).await;
-        is_flush &= result.is_err();
-        let next = match &result {
-            Ok(()) => began + uploader.options.interval,
-            Err(_) => Instant::now() + RETRY_DELAY.min(uploader.options.interval),
-        };
-        uploader.report(result);
-        tokio::select! {
-            () = sleep_until(next) => {}
-            () = upload_now.notified() => {}
-            () = uploader.base_ended() => {}
-            Ok(()) = flushes.changed() => is_flush = true,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let upload_now = Arc::clone(&options.upload_now);
+        let mut uploader = Uploader { options, status, source: None, head: None };
+        let mut is_flush = false;
+        loop {
+            let began = Instant::now();
+            let result = Box::pin(uploader.round(is_flush)).await;
+            is_flush &= result.is_err();
+            let next = match &result {
+                Ok(()) => began + uploader.options.interval,
+                Err(_) => Instant::now() + RETRY_DELAY.min(uploader.options.interval),
+            };
+            uploader.report(result);
+            tokio::select! {
+                () = sleep_until(next) => {}
+                () = upload_now.notified() => {}
+                () = uploader.base_ended() => {}
+                Ok(()) = flushes.changed() => is_flush = true,
+            }
         }
-    }
+    })
 }
 
 struct Uploader {
