@@ -163,25 +163,26 @@ pub fn admit(
     shared: Arc<Shared>,
     login: Login,
 ) -> BoxFuture<'static, Result<(Admitted, BytesMut), Refused>> {
-    Box::pin(async move {
-        let Login { user, database, settings, place } = login;
-        let mut startup =
-            Startup::new(user.name.clone(), database, settings).map_err(|reserved| {
-                let error = SqlError::new(SqlState::UNDEFINED_OBJECT, reserved.to_string())
-                    .hint("the user and the database belong in the URL, not among the options");
-                Refused::ByNode(error)
-            })?;
-        if only_reads(&startup) {
-            // Also where it is the primary that answers.
-            startup.settings.push(("default_transaction_read_only".to_owned(), "on".to_owned()));
-        }
-        if let Some(size) = shared.pool_size(&startup.database) {
-            let (client, greeting) = PooledClient::begin(&shared, startup, size, &place).await?;
-            return Ok((Box::new(|wire| client.serve(wire, place).boxed()), greeting));
-        }
-        let (session, greeting) = begin(&shared, startup, &place).await?;
-        Ok((Box::new(|wire| serve(shared, wire, session, place).boxed()), greeting))
-    })
+    Box::pin(open_session(shared, login))
+}
+
+async fn open_session(shared: Arc<Shared>, login: Login) -> Result<(Admitted, BytesMut), Refused> {
+    let Login { user, database, settings, place } = login;
+    let mut startup = Startup::new(user.name.clone(), database, settings).map_err(|reserved| {
+        let error = SqlError::new(SqlState::UNDEFINED_OBJECT, reserved.to_string())
+            .hint("the user and the database belong in the URL, not among the options");
+        Refused::ByNode(error)
+    })?;
+    if only_reads(&startup) {
+        // Also where it is the primary that answers.
+        startup.settings.push(("default_transaction_read_only".to_owned(), "on".to_owned()));
+    }
+    if let Some(size) = shared.pool_size(&startup.database) {
+        let (client, greeting) = PooledClient::begin(&shared, startup, size, &place).await?;
+        return Ok((Box::new(|wire| client.serve(wire, place).boxed()), greeting));
+    }
+    let (session, greeting) = begin(&shared, startup, &place).await?;
+    Ok((Box::new(|wire| serve(shared, wire, session, place).boxed()), greeting))
 }
 
 /// Begins a session on the server, and gives what the client is told then. A server that is
