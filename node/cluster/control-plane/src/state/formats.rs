@@ -155,9 +155,6 @@ impl Command {
             }
             Command::SetMaintenance { .. } => 11,
             Command::SetPageResult { .. } => rung_api::page::FORMAT,
-            Command::Backup(BackupCommand::PutApp(app)) if app.page.is_some() => {
-                rung_api::page::FORMAT
-            }
             Command::SetBlocked { .. } => BLOCK_FORMAT,
             Command::Backup(BackupCommand::PutApp(app)) if !app.blocked.is_empty() => BLOCK_FORMAT,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,
