@@ -2,6 +2,7 @@
 
 mod backlogs;
 pub(super) mod compose;
+mod page_cache;
 pub(super) mod project;
 mod variant;
 
@@ -59,6 +60,7 @@ async fn deploy_app(
         pack(screen, folder.clone(), rung_toml.clone(), excluded.collect()).await?
     };
     describe(screen, &packed);
+    page_cache::warn(screen, &packed.manifest, std::slice::from_ref(folder));
     if let Some(build) = &packed.manifest.build {
         show_build_plan(screen, &selected, build)?;
         deploy_env::check_public(screen, client, folder, &packed.manifest, &set).await?;

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::{SecureRandom, SystemRandom};
 use rung_api::EnvName;
 use rung_bundle::Manifest;
@@ -52,11 +50,16 @@ pub async fn complete(
     Ok(set)
 }
 
+/// Letters and digits, which are valid in URLs and in both alphabets of Base64.
 pub fn generate(length: u8) -> Result<String, Trouble> {
-    let mut bytes = vec![0; usize::from(length)];
-    let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|error| Trouble::internal("cannot generate a secret", error))?;
-    Ok(URL_SAFE_NO_PAD.encode(&bytes)[..bytes.len()].to_owned())
+    let (mut secret, mut bytes) = (String::new(), [0; 256]);
+    while secret.len() < usize::from(length) {
+        let filled = SystemRandom::new().fill(&mut bytes);
+        filled.map_err(|error| Trouble::internal("cannot generate a secret", error))?;
+        secret.extend(bytes.into_iter().filter(u8::is_ascii_alphanumeric).map(char::from));
+    }
+    secret.truncate(usize::from(length));
+    Ok(secret)
 }
 
 pub async fn stored(client: &Client, manifest: &Manifest) -> Result<Vec<EnvName>, Failure> {

@@ -1,6 +1,7 @@
 //! `ctl init`: writes `rung.toml` and `.rungignore` from what a folder contains.
 
 mod asset_paths;
+mod assets;
 mod backlogs;
 mod config;
 mod constraints;
@@ -15,7 +16,9 @@ mod project;
 pub(super) mod public_variables;
 mod python;
 mod routes;
+mod sessions;
 mod sites;
+mod static_files;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -173,8 +176,10 @@ fn run_detectors(project: &Project, mut config: Config) -> Result<Config, PlanEr
         storage::detect(project, &mut config);
         variables::apply(project, &mut config);
         backlogs::detect(project, &mut config);
+        sessions::detect(project, &mut config);
         routes::select_page(project, &mut config);
     }
+    assets::configure(project, &mut config);
     node_build::complete(project, &mut config);
     if config.build == Build::Detected {
         variables::note_public(project, &mut config);

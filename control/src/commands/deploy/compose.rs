@@ -194,6 +194,9 @@ impl Deploy {
         let (packed, file) = bundle.pack(&self.manifest()?)?;
         let packed = Packed { warnings: uploader.finish(), ..packed };
         super::describe(screen, &packed);
+        let builds = self.resolved.services.values().filter_map(|it| it.build.as_ref());
+        let contexts = Vec::from_iter(builds.map(|it| self.folder.join(&it.context)));
+        super::page_cache::warn(screen, &manifest, &contexts);
         self.resolved.summary().iter().for_each(|(name, it)| screen.note(&format!("{name}: {it}")));
         let bundle = super::upload(screen, client, file, packed.bytes).await?;
         let mut request = mutation::request(Change::DeployWithEnv { bundle, set });

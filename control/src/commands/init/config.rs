@@ -7,6 +7,7 @@ use rung_bundle::ignore::INCLUDE_GITIGNORE;
 
 use super::backlogs::Backlog;
 use super::project::{contains, find, is_virtual_environment};
+use super::static_files::StaticFiles;
 
 #[derive(Default)]
 pub struct Config {
@@ -23,12 +24,16 @@ pub struct Config {
     pub build: Build,
     pub before_build: Vec<String>,
     pub after_build: Vec<String>,
+    /// The secrets that the build reads.
+    pub build_secrets: Vec<&'static str>,
     /// The path that the release check requests.
     pub page: Option<String>,
     /// The directory in which the web command runs the app.
     pub working_directory: String,
     pub port: Option<u16>,
     pub web: Option<Web>,
+    /// The package for which a browser must stay with one instance.
+    pub sticky: Option<&'static str>,
     pub release: Option<String>,
     /// Commands by worker name.
     pub workers: BTreeMap<String, String>,
@@ -68,24 +73,6 @@ pub enum Build {
     #[default]
     Detected,
     Command(String),
-}
-
-pub struct StaticFiles {
-    pub dir: String,
-    path: String,
-    fallback: Option<String>,
-    /// Whether these files are the whole app.
-    pub is_site: bool,
-}
-
-impl StaticFiles {
-    pub fn assets(dir: &str, path: &str) -> Self {
-        Self { dir: dir.to_owned(), path: path.to_owned(), fallback: None, is_site: false }
-    }
-
-    pub fn site(dir: &str, path: &str, fallback: Option<&str>) -> Self {
-        Self { fallback: fallback.map(str::to_owned), is_site: true, ..Self::assets(dir, path) }
-    }
 }
 
 impl Config {
@@ -172,6 +159,9 @@ impl Config {
         for (name, commands) in [("before", &self.before_build), ("after", &self.after_build)] {
             build += &key(name, Some(&commands.join("; ")).filter(|it| !it.is_empty()));
         }
+        if !self.build_secrets.is_empty() {
+            build += &format!("\nenv = {:?}", self.build_secrets);
+        }
         match &self.build {
             Build::None => {}
             Build::Detected => sections.push(build),
@@ -185,7 +175,7 @@ impl Config {
             let page = key("page", self.page.as_ref());
             sections.push(format!("{comment}\n[release]{command}\ncheck = true{page}"));
         }
-        sections.extend(self.web.iter().map(|web| match (web, self.port) {
+        let web = self.web.as_ref().map(|web| match (web, self.port) {
             (Web::Command(command), Some(port)) => {
                 format!("[web]\ncommand = {}\nport = {port}", string(command))
             }
@@ -195,7 +185,9 @@ impl Config {
             (Web::DocumentRoot(root), _) => {
                 format!("# Served by php-fpm.\n[web]\ndocument_root = {}", string(root))
             }
-        }));
+        });
+        let sticky = if self.sticky.is_some() { "\nsticky = true" } else { "" };
+        sections.extend(web.map(|section| section + sticky));
         sections.extend(
             self.workers
                 .iter()
@@ -216,14 +208,7 @@ impl Config {
             let comment = "# Retained across deploys on one node's disk. Not replicated.";
             sections.push(format!("{comment}\n[volume]{}", dirs(&self.volume)));
         }
-        sections.extend(self.static_files.iter().map(|files| {
-            let keys = [
-                key("dir", Some(&files.dir)),
-                key("path", Some(&files.path)),
-                key("fallback", files.fallback.as_ref()),
-            ];
-            format!("# Served by the load balancers.\n[static]{}", keys.concat())
-        }));
+        sections.extend(self.static_files.iter().map(StaticFiles::section));
         if !self.env.is_empty() {
             let lines = self.env.iter().map(|(name, value)| format!("\n{name} = {value}"));
             let comment = "# Pass secrets with `ctl deploy --env-file`, not here.";

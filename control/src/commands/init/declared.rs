@@ -78,7 +78,7 @@ impl Repository<'_> {
         }
         let settings =
             Settings { files, profiles: self.arguments.profile.clone(), ..Settings::default() };
-        let text = rung_compose::manifest(&input, &settings, &report.name, &self.config.domain)
+        let mut text = rung_compose::manifest(&input, &settings, &report.name, &self.config.domain)
             .map_err(failure)?;
         let settings = Settings::take(&mut text.parse().map_err(failure)?)
             .map_err(failure)?
@@ -92,6 +92,10 @@ impl Repository<'_> {
             );
             report.notes.push(format!("{files} neither builds nor publishes an app, so it is not used.\nAdd what the app needs of {services}, or select the file with --compose."));
             return Ok(None);
+        }
+        let web = settings.web.as_ref().and_then(|(name, _)| resolved.services.get(name));
+        if self.config.sticky.is_some() && web.is_some_and(|it| it.build.is_some()) {
+            text = text.replace("\n[web]\n", "\n[web]\nsticky = true\n");
         }
         let main = settings.web.iter().map(|it| (&self.config.domain, it));
         for (domain, (service, port)) in main.chain(&resolved.routes) {
@@ -175,7 +179,21 @@ impl Repository<'_> {
             quote(path)
         );
         text.extend((!stage.name.is_empty()).then(|| format!("target = {}\n", quote(&stage.name))));
-        text.extend(stage.ports.first().map(|port| format!("\n[web]\nport = {port}\n")));
+        let mut web = String::from_iter(stage.ports.first().map(|port| format!("port = {port}\n")));
+        web.extend(config.sticky.map(|_| "sticky = true\n"));
+        text.extend((!web.is_empty()).then(|| format!("\n[web]\n{web}")));
+        let hashed =
+            config.static_files.clone().filter(|it| !it.is_site && !it.immutable.is_empty());
+        if let Some(mut files) = hashed {
+            let source = stage.source_directory.as_ref().unwrap_or(&stage.workdir);
+            files.dir = format!("/{}", join(source, &files.dir));
+            files.doubt.get_or_insert("their directory in the image is a guess");
+            report.notes.push(files.note());
+            text += &format!("\n{}\n", files.section());
+        }
+        report.notes.extend(config.build_secrets.iter().map(|name| {
+            format!("Give every build the same {name} with [image] secrets.\nOtherwise, open forms fail after a deploy.")
+        }));
         text.extend(config.postgres.then_some("\n[db]\nengine = \"postgres\"\n"));
         text.extend(config.redis.then_some("\n[redis]\n"));
         let mut dirs = BTreeSet::from_iter(stage.volumes.clone());
@@ -193,6 +211,8 @@ impl Repository<'_> {
         );
         // Plain values describe a build from source.
         let variables = detected.get("env").and_then(Value::as_table).into_iter().flatten();
+        // A generated secret would differ from the one that the image was built with.
+        let variables = variables.filter(|it| !config.build_secrets.contains(&it.0.as_str()));
         let lines = String::from_iter(
             variables.filter(|it| it.1.is_table()).map(|(name, it)| format!("{name} = {it}\n")),
         );

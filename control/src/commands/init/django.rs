@@ -1,7 +1,8 @@
 //! Django. Settings are a program, so a generated module imports and overrides them.
 
-use super::config::{Config, StaticFiles};
+use super::config::Config;
 use super::project::{PYTHON, Pattern, Project, contains, find, is_plain, join, split};
+use super::static_files::StaticFiles;
 use super::{python, storage, to_name};
 
 pub struct Site<'a> {
@@ -147,6 +148,8 @@ impl<'a> Site<'a> {
             && contains("^DEBUG *=.*True", settings)
         {
             text += include_str!("templates/settings_storage.py.in");
+            let storage = include_str!("templates/storage.py.in");
+            config.files.insert(join(self.root, "rung_storage.py"), storage.into());
         }
         text
     }

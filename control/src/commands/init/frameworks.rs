@@ -2,9 +2,10 @@
 
 use rung_bundle::build::{PlanError, Source};
 
-use super::config::{Build, Config, StaticFiles, Web};
+use super::config::{Build, Config, Web};
 use super::project::{PHP, Pattern, Project, contains, find, join};
 use super::shell_word;
+use super::static_files::StaticFiles;
 
 pub fn ruby(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     let source = project.source;

@@ -3,8 +3,9 @@
 use rung_bundle::build::PlanError;
 use serde_json::Value;
 
-use super::config::{Build, Config, StaticFiles};
+use super::config::{Build, Config};
 use super::project::{JAVASCRIPT, Pattern, Project, contains, find, is_plain, join, split};
+use super::static_files::StaticFiles;
 use super::{node_build, shell_word, sites};
 
 /// Commands that serve for development, or that serve only files.
@@ -13,6 +14,10 @@ pub const DEVELOPMENT_SERVER: &str = concat!(
     r"|(react-scripts|react-app-rewired|craco|docusaurus) start|(next|nuxt|nuxi|astro) dev",
     r"|(ng|webpack|vue-cli-service|npx) serve|--serve)($|[ `])|(^|&& )serve\b",
 );
+/// Next.js derives the IDs of server actions from this key, and by default each build has another.
+const NEXT_KEY: &str = "NEXT_SERVER_ACTIONS_ENCRYPTION_KEY";
+/// 32 bytes in Base64.
+const NEXT_KEY_CHARS: u32 = 43;
 const MAX_DEPENDENCIES: usize = 200;
 const SERVERS: &str = "express fastify koa hono @hapi/hapi @nestjs/core restify socket.io ws \
     @remix-run/serve @react-router/serve @adonisjs/core sails elysia";
@@ -197,6 +202,11 @@ fn framework(project: &Project, package: &Value, build: &str, config: &mut Confi
         }
         let own = package["scripts"]["start"].as_str().filter(|it| !contains(r"\bnext\b|\n", it));
         config.serve(own.unwrap_or("next start --hostname $HOST --port $PORT"));
+        config.generate(NEXT_KEY, NEXT_KEY_CHARS);
+        config.build_secrets.push(NEXT_KEY);
+        config.note(
+            "Each instance of Next.js caches its own pages, so revalidation reaches only one.",
+        );
         let assets = join(directory.unwrap_or(".next"), "static");
         config.static_files = Some(StaticFiles::assets(&assets, "/_next/static"));
     } else if let Some(version) = major(package, "nuxt") {

@@ -30,7 +30,13 @@ pub fn select_page(project: &Project, config: &mut Config) {
         (it.starts_with("/admin"), depth, !contains("(?i)home|index|login", it))
     });
     let templates = r"\.(html|ejs|pug|jade|hbs|handlebars|njk|jinja2?|[jt]sx|vue|svelte|astro)$";
-    let has_pages = !project.paths(templates).is_empty();
+    // Without a request handler, the pages belong to a client that is hosted elsewhere.
+    let handler =
+        r"createServer\(\s*[^\s)]|\.Server\(\s*[a-z]|`request`|express|fastify|koa|hono|nestjs";
+    let has_only_sockets = config.uses("socket.io ws")
+        && config.detected == ["Node.js"]
+        && !project.mentions(JAVASCRIPT, handler);
+    let has_pages = !has_only_sockets && !project.paths(templates).is_empty();
     config.page = first.or(has_pages.then(|| "/".to_owned()));
     match config.page.clone().as_deref() {
         Some("/") => {}

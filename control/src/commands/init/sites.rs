@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use rung_bundle::build::PlanError;
 
-use super::config::{Build, Config, StaticFiles};
+use super::config::{Build, Config};
 use super::project::{FRONT_END, Pattern, Project, contains, find, is_plain, join, split};
+use super::static_files::StaticFiles;
 
 const MAX_PACKAGES: usize = 20;
 /// The project files of servers that are not detected.

@@ -180,6 +180,25 @@ fn each_framework_gets_its_web_process_and_migrations() {
 }
 
 #[test]
+fn an_image_is_sticky_but_gets_no_key_that_its_build_lacks() {
+    let (_root, mut arguments) = folder(&[
+        ("package.json", r#"{"dependencies": {"next": "16", "socket.io": "4"}}"#),
+        ("Dockerfile", "FROM node\nWORKDIR /app\nCMD npm start"),
+    ]);
+    arguments.dockerfile = Some("Dockerfile".into());
+    assert!(render(&init(&arguments).unwrap()).contains("ENCRYPTION_KEY"));
+    let text = fs::read_to_string(arguments.folder.join(MANIFEST)).unwrap();
+    assert!(text.contains("sticky = true") && !text.contains("ENCRYPTION_KEY"), "{text}");
+    assert!(text.contains("# dir = \"/app/.next/static\""), "{text}");
+}
+
+#[test]
+fn a_generated_secret_is_valid_in_standard_base64() {
+    let secret = deploy_env::generate(255).ok().unwrap();
+    assert!(secret.len() == 255 && secret.bytes().all(|it| it.is_ascii_alphanumeric()));
+}
+
+#[test]
 fn existing_files_are_not_changed() {
     let manifest = "name = 'old'\n[worker.a]\ncommand = 'a'\n";
     let (_root, arguments) = folder(&[(MANIFEST, manifest), ("package.json", "{}")]);
@@ -211,7 +230,8 @@ fn invalid_input_writes_nothing() {
 #[test]
 fn each_layout_gets_its_configuration() {
     let mut failures = Vec::new();
-    for case in include_str!("layouts.txt").split("\n\n") {
+    let lists = [include_str!("layouts.txt"), include_str!("assets.txt")];
+    for case in lists.into_iter().flat_map(|it| it.split("\n\n")) {
         let (expected, files): (Vec<_>, Vec<_>) =
             case.lines().skip(1).partition(|it| it.starts_with('>'));
         let lines: Vec<_> = files.iter().map(|it| it.replace("\\n", "\r\n")).collect();
