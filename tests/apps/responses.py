@@ -1,0 +1,72 @@
+"""An HTTP client with cookies, and the parts of a response that must not differ."""
+
+import contextlib
+import gzip
+import http.client
+import re
+from typing import NamedTuple
+
+from catalog import DOMAIN, PORT
+
+TIMEOUT_SECONDS = 120
+PROXY_COOKIES = ("rung_instance=", "rung_visit=")
+IGNORED_HEADERS = {
+    # A proxy's own, and the names of the server. PHP's server also sends `Host`.
+    "age", "cache-status", "connection", "date", "host", "keep-alive", "server", "x-powered-by", "x-request-id",
+    # Framing and compression.
+    "content-encoding", "content-length", "transfer-encoding",
+    # The duration of a request in Rails.
+    "x-runtime",
+}
+VALIDATORS = {"accept-ranges", "etag", "last-modified"}
+
+
+class Response(NamedTuple):
+    status: int
+    headers: http.client.HTTPMessage
+    body: str
+
+
+class Client:
+    def __init__(self, address):
+        self.address, self.cookies = address, {}
+
+    def request(self, path, method="GET", body=None, headers=None):
+        headers = {"Host": f"{DOMAIN}:{PORT}", "Accept": "text/html,*/*", "Accept-Encoding": "gzip"} | (headers or {})
+        if self.cookies:
+            headers["Cookie"] = "; ".join(self.cookies.values())
+        with contextlib.closing(http.client.HTTPConnection(self.address, PORT, timeout=TIMEOUT_SECONDS)) as connection:
+            connection.request(method, path, body, headers)
+            with connection.getresponse() as response:
+                is_stream = response.headers.get_content_type() == "text/event-stream"
+                content = response.readline() if is_stream else response.read()
+        for cookie in response.headers.get_all("set-cookie", []):
+            self.cookies[cookie.partition("=")[0]] = cookie.partition(";")[0]
+        if content and response.headers["content-encoding"] == "gzip":
+            content = gzip.decompress(content)
+        return Response(response.status, response.headers, content.decode("latin-1"))
+
+
+def header_values(name, lines):
+    """A canonical spelling of a header."""
+    if name == "set-cookie":
+        own = [it for it in lines if not it.startswith(PROXY_COOKIES)]
+        return [re.sub(r"(?i)(^[^=]+|expires)=[^;]+", r"\1=*", it) for it in own]
+    if name in ("cache-control", "vary"):
+        return {it.strip() for it in ",".join(lines).lower().split(",")} - {"accept-encoding"}
+    if name == "content-type":
+        # RFC 9239 makes these two types equivalent.
+        return [re.sub('[" ]', "", it.lower()).replace("application/javascript", "text/javascript") for it in lines]
+    return lines
+
+
+def comparable(path, response, random):
+    body, masked = re.subn(random, "*", response.body)
+    fields = {"status": str(response.status), "body": body}
+    is_file = "." in path or "last-modified" in response.headers
+    for name in {it.lower() for it in response.headers} - IGNORED_HEADERS - (VALIDATORS if is_file else set()):
+        if values := header_values(name, response.headers.get_all(name)):
+            fields[name] = re.sub(random, "*", ", ".join(sorted(values)))
+    if masked and "etag" in fields:
+        fields["etag"] = "*"
+    return fields

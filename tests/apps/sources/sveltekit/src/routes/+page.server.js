@@ -1,0 +1,3 @@
+export const actions = {
+  default: async ({ request }) => ({ receipt: `Ordered ${(await request.formData()).get("seed")}` }),
+};
