@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rung_cdn::{Body, Cache, CacheConfig, Field, Look, Request, Response, Verdict};
+use rung_cdn::{Body, Cache, CacheConfig, Field, Look, Policy, Request, Response, Verdict};
 use rung_lb::head::HeadLimits;
 use rung_lb::request_head::Method;
 use rung_lb::response_head::parse_response;
@@ -26,7 +26,15 @@ fn fields(text: &[u8]) -> Vec<Field<'_>> {
 }
 
 fn request<'a>(fields: &'a [Field<'a>]) -> Request<'a> {
-    Request { app: "a", https: false, host: b"a.test", path: b"/", method: b"GET", fields }
+    Request {
+        app: "a",
+        policy: Policy::Full,
+        https: false,
+        host: b"a.test",
+        path: b"/",
+        method: b"GET",
+        fields,
+    }
 }
 
 // The first byte is how many seconds pass; messages are separated by zeros.

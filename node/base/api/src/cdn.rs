@@ -1,5 +1,6 @@
 //! Responses that edges keep.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -126,6 +127,9 @@ pub struct CdnStored {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CdnNode {
     pub node: String,
+    /// By app, the responses that would have been cached with `[cdn]`. Since format 21.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub declined: BTreeMap<String, u64>,
     /// Requests that were answered from here.
     pub hits: u64,
     /// Those among them that got an answer past its time.

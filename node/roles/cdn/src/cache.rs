@@ -1,5 +1,6 @@
 //! The cache and its keys.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,8 +14,13 @@ use crate::fill::Fill;
 use crate::object::Answer;
 use crate::purge::names;
 use crate::statistics::{Asset, Counts, Totals, add};
+use crate::storable::Policy;
 use crate::store::Store;
 use crate::turns::{Turn, Turns};
+
+/// Follows the scheme in the keys of [`Policy::Anonymous`]. Such a request therefore never finds
+/// a response that the full policy stored, which includes all files from before version 0.8.
+const ANONYMOUS_MARK: u8 = b'a';
 
 #[derive(Clone, Copy, Debug)]
 pub struct CacheConfig {
@@ -26,6 +32,7 @@ pub struct CacheConfig {
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub app: &'a str,
+    pub policy: Policy,
     pub https: bool,
     /// With its port, if it has one: apps write it into links.
     pub host: &'a [u8],
@@ -107,12 +114,19 @@ impl Cache {
         self.store.disk().inspect(|disk| disk.flush());
     }
 
-    /// Removes the responses of apps that `exists` rejects. Returns the number of URLs.
-    pub fn retain_apps(&self, exists: impl Fn(&str) -> bool) -> u64 {
+    /// Removes the responses of apps that are gone, or now have another policy. Returns the number
+    /// of URLs.
+    pub fn retain_apps(&self, policy_of: impl Fn(&str) -> Option<Policy>) -> u64 {
+        self.totals.declined().retain(|app, _| policy_of(app) == Some(Policy::Anonymous));
         self.store.purge(|key, _| {
-            let app = key.split(|byte| *byte == 0).next().unwrap_or_default();
-            !std::str::from_utf8(app).is_ok_and(&exists)
+            let (app, policy) = owner(key);
+            policy_of(app) != Some(policy)
         })
+    }
+
+    /// By app, the number of responses that only [`Policy::Full`] would have stored.
+    pub fn declined(&self) -> BTreeMap<String, u64> {
+        self.totals.declined().clone()
     }
 
     /// Forgets what `purge` names; how many URLs that were.
@@ -174,14 +188,26 @@ impl Cache {
 /// What a response is stored under. HTTP and HTTPS are apart: many apps answer the one with
 /// the way to the other.
 pub(crate) fn key(request: &Request<'_>) -> Vec<u8> {
-    let length = request.app.len() + request.host.len() + request.path.len() + 4;
+    let length = request.app.len() + request.host.len() + request.path.len() + 5;
     let mut key = Vec::with_capacity(length);
     key.extend_from_slice(request.app.as_bytes());
-    key.extend_from_slice(if request.https { b"\0s\0" } else { b"\0p\0" });
+    key.extend_from_slice(if request.https { b"\0s" } else { b"\0p" });
+    key.extend((request.policy == Policy::Anonymous).then_some(ANONYMOUS_MARK));
+    key.push(0);
     key.extend(request.host.iter().map(u8::to_ascii_lowercase));
     key.push(0);
     key.extend_from_slice(request.path);
     key
+}
+
+/// The app and the policy of a key.
+pub(crate) fn owner(key: &[u8]) -> (&str, Policy) {
+    let mut parts = key.split(|byte| *byte == 0);
+    let app = parts.next().and_then(|app| std::str::from_utf8(app).ok()).unwrap_or_default();
+    match parts.next() {
+        Some([_, ANONYMOUS_MARK]) => (app, Policy::Anonymous),
+        _ => (app, Policy::Full),
+    }
 }
 
 /// App, scheme, host and path of a key.

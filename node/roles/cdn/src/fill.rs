@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
-use crate::cache::{Cache, other_scheme};
+use crate::cache::{Cache, other_scheme, owner};
 use crate::conditional::{Part, SELECTORS};
 use crate::fields::{Field, has};
 use crate::freshness::{Freshness, Use};
 use crate::incoming::Incoming;
 use crate::live::{LiveBody, Mode};
 use crate::object::{Answer, Content, Judged, Object, Opened, Outcome};
-use crate::storable::{is_personal, is_specific_to_request, storable};
+use crate::storable::{Policy, is_personal, is_specific_to_request, storable};
 use crate::turns::Mine;
 use crate::vary::Variant;
 
@@ -158,8 +158,16 @@ impl Fill {
         fields: &[Field<'_>],
         now_ms: u64,
     ) -> Option<Judged> {
-        let (lifetime, shared) = storable(request, status, fields, now_ms).ok()?;
+        let (app, policy) = owner(&self.key);
+        let under = |policy| storable(policy, request, status, fields, now_ms).ok();
+        // The full policy permits whatever the other does.
+        let permitted = under(Policy::Full)?;
         let variant = Variant::of(request, fields)?;
+        let permitted = if policy == Policy::Full { Some(permitted) } else { under(policy) };
+        let Some((lifetime, shared)) = permitted else {
+            *self.cache.totals.declined().entry(app.to_owned()).or_default() += 1;
+            return None;
+        };
         let freshness = Freshness::of(lifetime, fields, self.asked_ms, now_ms);
         Some(Judged { variant, shared, freshness })
     }

@@ -40,4 +40,5 @@ pub use fill::{Fill, Response, Rewrite, Verdict};
 pub use head::Head;
 pub use object::Answer;
 pub use statistics::{Asset, Counts};
+pub use storable::Policy;
 pub use turns::Turn;

@@ -130,6 +130,7 @@ impl Lookup<'_> {
             widens |=
                 start.is_some_and(|start| start <= READ_AHEAD) && total <= self.cache.largest();
         }
+        widens &= self.request.policy.admits(self.request.fields);
         let mine = widens.then(|| self.cache.turns.take(self.key).ok())??;
         Some(Look::Record(self.fill(Purpose::Widen, Some(mine))))
     }

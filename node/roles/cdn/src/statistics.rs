@@ -1,6 +1,8 @@
 //! What was served from here, and for which assets.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// How one stored response was used, also before it was fetched anew.
 #[derive(Debug, Default)]
@@ -100,9 +102,15 @@ pub struct Totals {
     pub waited: AtomicU64,
     pub saved_bytes: AtomicU64,
     pub fetched_bytes: AtomicU64,
+    /// One entry for each app at most.
+    declined: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Totals {
+    pub fn declined(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.declined.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn read(&self, stored_bytes: u64, stored: u64) -> Counts {
         let get = |counter: &AtomicU64| counter.load(Relaxed);
         Counts {

@@ -7,6 +7,27 @@ use crate::fields::{Field, has, only};
 /// How long a response without a word about it covers for an app that does not answer.
 const ERRORS_S: u64 = 3600;
 
+/// Which responses of an app may be stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Policy {
+    /// For apps with `[cdn]`: whatever the response permits.
+    Full,
+    /// For other apps, whose frameworks may send `public` or `s-maxage` from behind a login:
+    /// only responses to requests without credentials, and `s-maxage` needs `public`.
+    Anonymous,
+}
+
+impl Policy {
+    pub fn of(has_cdn: bool) -> Self {
+        if has_cdn { Self::Full } else { Self::Anonymous }
+    }
+
+    /// Whether any response to this request could be stored.
+    pub(crate) fn admits(self, request: &[Field<'_>]) -> bool {
+        self == Self::Full || !is_personal(request)
+    }
+}
+
 /// Until when a response is used, in seconds of its age.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lifetime {
@@ -33,6 +54,7 @@ pub fn is_personal(request: &[Field<'_>]) -> bool {
 
 /// What may be kept, for how long, and whether those who tell who they are get it too.
 pub fn storable(
+    policy: Policy,
     request: &[Field<'_>],
     status: u16,
     response: &[Field<'_>],
@@ -40,7 +62,7 @@ pub fn storable(
 ) -> Result<(Lifetime, bool), Refusal> {
     let (directives, targeted) = Directives::of(response);
     // An app that gives out a cookie means one browser, whatever else it says.
-    if directives.private || has(response, "set-cookie") {
+    if directives.private || has(response, "set-cookie") || !policy.admits(request) {
         return Err(Refusal::Personal);
     }
     let is_unknown = directives.must_understand && !is_understood(status);
@@ -48,12 +70,17 @@ pub fn storable(
         return Err(Refusal::Passing);
     }
     // Said for shared caches, so meant for everybody.
-    let shared = directives.public || directives.s_maxage.is_some();
+    let shared = directives.public || (policy == Policy::Full && directives.s_maxage.is_some());
     if is_personal(request) && !shared {
         return Err(Refusal::Personal);
     }
     let expires = || if targeted { None } else { until_expiry(response, now_ms) };
-    let fresh_s = directives.s_maxage.or(directives.max_age).or_else(expires);
+    let browser_s = directives.max_age.or_else(expires);
+    let fresh_s = match directives.s_maxage {
+        // It grants nothing here, but `s-maxage=0` must still keep a response out.
+        Some(limit_s) if !shared => browser_s.map(|it| it.min(limit_s)),
+        s_maxage => s_maxage.or(browser_s),
+    };
     let Some(fresh_s) = fresh_s else { return Err(Refusal::Passing) };
     let lifetime = match directives {
         Directives { must_revalidate: true, .. } => {
@@ -103,7 +130,7 @@ mod tests {
     const NOW: u64 = 784_111_777_000;
 
     fn judge(request: &[Field<'_>], response: &[Field<'_>]) -> Result<(Lifetime, bool), Refusal> {
-        storable(request, 200, response, NOW)
+        storable(Policy::Full, request, 200, response, NOW)
     }
 
     fn says(cache_control: &str) -> Result<(Lifetime, bool), Refusal> {
@@ -177,14 +204,18 @@ mod tests {
     fn any_status_with_explicit_freshness_is_stored_unless_it_is_about_the_request() {
         let fields: [Field<'_>; 1] = [(b"cache-control", b"public, max-age=60")];
         for status in [100, 304, 401, 403, 412, 416, 429, 431] {
-            assert_eq!(storable(&[], status, &fields, NOW), Err(Refusal::Passing), "{status}");
+            assert_eq!(
+                storable(Policy::Full, &[], status, &fields, NOW),
+                Err(Refusal::Passing),
+                "{status}"
+            );
         }
         for status in [201, 299, 400, 404, 451, 500, 503, 599] {
-            assert!(storable(&[], status, &fields, NOW).is_ok(), "{status}");
-            assert!(storable(&[], status, &[], NOW).is_err(), "{status}");
+            assert!(storable(Policy::Full, &[], status, &fields, NOW).is_ok(), "{status}");
+            assert!(storable(Policy::Full, &[], status, &[], NOW).is_err(), "{status}");
         }
         let strict: [Field<'_>; 1] = [(b"cache-control", b"max-age=60, must-understand")];
-        assert!(storable(&[], 200, &strict, NOW).is_ok());
-        assert!(storable(&[], 599, &strict, NOW).is_err());
+        assert!(storable(Policy::Full, &[], 200, &strict, NOW).is_ok());
+        assert!(storable(Policy::Full, &[], 599, &strict, NOW).is_err());
     }
 }

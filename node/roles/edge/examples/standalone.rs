@@ -39,7 +39,11 @@ async fn serve(
         state: TargetState::Ready,
         since_ms: 0,
     };
-    let app = AppRoute { cached: true, ..AppRoute::new("app", Vec::new(), vec![instance]) };
+    let app = AppRoute {
+        cached: true,
+        has_cdn: true,
+        ..AppRoute::new("app", Vec::new(), vec![instance])
+    };
     balancer.update(RoutingTable::new(1, vec![app])).await;
     println!("listening on {}", balancer.http_address());
     tokio::select! {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::{fmt, io};
 
-use rung_cdn::{Body, Cache, Field, Fill, Look, Reader, Request, Response, Verdict};
+use rung_cdn::{Body, Cache, Field, Fill, Look, Policy, Reader, Request, Response, Verdict};
 use rung_lb::head::BodyLength;
 use rung_lb::request_head::RequestHead;
 use rung_lb::response_head::ResponseHead;
@@ -40,6 +40,7 @@ impl rung_lb::Cache for Edge {
         let fields: Vec<Field<'_>> = asked.head.named_fields().collect();
         let request = Request {
             app: asked.app,
+            policy: Policy::of(asked.has_cdn),
             https: asked.https,
             host: asked.host,
             path: asked.head.path(),

@@ -21,6 +21,8 @@ pub struct Asked<'a> {
     pub app: &'a str,
     /// The request is for the app's bucket, not for its site.
     pub is_bucket: bool,
+    /// See [`AppRoute::has_cdn`](crate::AppRoute::has_cdn).
+    pub has_cdn: bool,
     pub https: bool,
     /// That of the request, or the one that it gets where it has none.
     pub host: &'a [u8],

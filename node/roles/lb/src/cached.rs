@@ -50,9 +50,15 @@ impl Forwarding<'_> {
                 b"" => self.session.server_name.as_deref().unwrap_or(&app.domain).as_bytes(),
                 host => host,
             };
-            let https = self.session.forwarded.https;
-            let looked =
-                cache.look(&Asked { app: name, is_bucket, https, host, head: self.request });
+            let (https, has_cdn) = (self.session.forwarded.https, app.has_cdn);
+            let looked = cache.look(&Asked {
+                app: name,
+                is_bucket,
+                has_cdn,
+                https,
+                host,
+                head: self.request,
+            });
             if !matches!(looked, Looked::File(_) | Looked::Load(_)) {
                 self.admit(limiter.take())?;
             }

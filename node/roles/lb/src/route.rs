@@ -67,6 +67,7 @@ pub(crate) struct App {
     /// Bytes of a body that are kept for slow clients.
     pub buffer: u64,
     pub cached: bool,
+    pub has_cdn: bool,
     pub compress: bool,
     pub is_static_only: bool,
     pub https_only: bool,
@@ -284,6 +285,7 @@ mod tests {
                     idle_timeout: None,
                     buffer: 0,
                     cached: false,
+                    has_cdn: false,
                     compress: false,
                     is_static_only: false,
                     https_only: false,

@@ -255,6 +255,7 @@ impl Shared {
                 idle_timeout: route.idle_timeout,
                 buffer: route.buffer.unwrap_or(self.config.limits.buffer),
                 cached: route.cached,
+                has_cdn: route.has_cdn,
                 compress: route.compress,
                 is_static_only: route.is_static_only,
                 https_only: route.https_only,

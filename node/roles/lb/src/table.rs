@@ -82,6 +82,8 @@ pub struct AppRoute {
     pub buffer: Option<u64>,
     /// The cache is asked about its requests.
     pub cached: bool,
+    /// The app has `[cdn]`, so the cache relies on its `Cache-Control` even behind a login.
+    pub has_cdn: bool,
     /// Responses of its instances are compressed for clients that accept it.
     pub compress: bool,
     /// The app has no web processes, so only GET and HEAD can succeed.
@@ -121,6 +123,7 @@ impl AppRoute {
             idle_timeout: None,
             buffer: None,
             cached: false,
+            has_cdn: false,
             compress: false,
             is_static_only: false,
             https_only: false,

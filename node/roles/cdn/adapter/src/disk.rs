@@ -1,11 +1,11 @@
 //! Opens the cache's disk tier, and serves from it once this node knows the purges that it missed.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use rung_cdn::{Cache, DiskConfig, PurgePosition};
-use rung_control_plane::state::State;
+use rung_cdn::{Cache, DiskConfig, Policy, PurgePosition};
+use rung_control_plane::state::{AppRecord, State};
 use rung_host::Host;
 use tokio::sync::OnceCell;
 
@@ -46,15 +46,21 @@ impl DiskTier {
     }
 
     /// Call it after applying the purges of a current `state`. Drops the responses of removed apps,
-    /// for which clusters before format 11 issue no purge. `apps` are those of the previous call.
-    pub fn follow(&self, state: &State, apps: &mut Option<BTreeSet<String>>) {
-        if apps.as_ref().is_some_and(|apps| apps.iter().eq(state.apps.keys())) {
-            return;
+    /// for which clusters before format 11 issue no purge, and of apps whose policy has changed.
+    /// `apps` are those of the previous call.
+    pub fn follow(&self, state: &State, apps: &mut Option<BTreeMap<String, Policy>>) {
+        let policy =
+            |app: &AppRecord| Policy::of(app.manifest().is_some_and(|it| it.cdn.is_some()));
+        let policy_of = |name: &str| state.apps.get(name).map(policy);
+        match apps {
+            Some(known) if known.iter().all(|(name, it)| policy_of(name) == Some(*it)) => {
+                if known.len() == state.apps.len() {
+                    return;
+                }
+            }
+            _ => drop(self.cache.retain_apps(policy_of)),
         }
-        if apps.as_ref().is_none_or(|apps| apps.iter().any(|app| !state.apps.contains_key(app))) {
-            self.cache.retain_apps(|app| state.apps.contains_key(app));
-        }
-        *apps = Some(state.apps.keys().cloned().collect());
+        *apps = Some(state.apps.iter().map(|(name, app)| (name.clone(), policy(app))).collect());
         self.cache.serve_from_disk();
     }
 }

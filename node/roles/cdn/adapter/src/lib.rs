@@ -5,6 +5,7 @@
 
 mod disk;
 pub mod files;
+mod findings;
 mod metrics;
 mod purges;
 mod stored;
@@ -133,6 +134,10 @@ impl NodeRole for CdnRole {
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {
         self.port.findings(state, view)
+    }
+
+    fn live_findings(&self) -> BoxFuture<'_, Vec<Finding>> {
+        Box::pin(findings::gather(self))
     }
 
     fn metrics(&self, out: &mut String) {

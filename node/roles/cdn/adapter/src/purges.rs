@@ -1,11 +1,11 @@
 //! Purges: the control state keeps the last ones, and every node does those that it has not
 //! done, whether it hears of them at once or after it was away.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rung_api::Purge;
-use rung_cdn::PurgePosition as Done;
+use rung_cdn::{Policy, PurgePosition as Done};
 use rung_control_plane::state::{MAX_PURGES, PurgeRecord, State};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
@@ -39,7 +39,7 @@ struct Purges {
     role: Arc<CdnRole>,
     /// Up to where this node has applied purges; `None` until the disk tier is open.
     done: Option<Done>,
-    apps: Option<BTreeSet<String>>,
+    apps: Option<BTreeMap<String, Policy>>,
 }
 
 pub fn spec(role: Arc<CdnRole>) -> ChildSpec {

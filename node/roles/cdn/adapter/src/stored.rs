@@ -14,7 +14,7 @@ use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::service as handler;
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 
-use crate::CdnRole;
+use crate::{CdnRole, findings};
 
 /// Assets that one node tells of at most.
 const MOST: u32 = 1000;
@@ -43,8 +43,10 @@ pub fn serve(role: &Arc<CdnRole>) -> Result<(), Failure> {
 async fn stored(role: &CdnRole, wanted: CdnWanted) -> CdnStored {
     let (cache, node) = (Arc::clone(&role.cache), role.host.name().to_owned());
     let counts = cache.counts();
+    let reports_declined = role.host.control.state().format >= findings::FORMAT;
     let node = CdnNode {
         node,
+        declined: if reports_declined { cache.declined() } else { BTreeMap::new() },
         hits: counts.hits,
         stale: counts.stale,
         misses: counts.misses,
@@ -57,6 +59,7 @@ async fn stored(role: &CdnRole, wanted: CdnWanted) -> CdnStored {
     let most = wanted.most.min(MOST) as usize;
     // There may be very many.
     let listed = tokio::task::spawn_blocking(move || match wanted.order {
+        _ if most == 0 => Vec::new(),
         CdnOrder::Top => cache.assets(most, |asset| Reverse(asset.saved)),
         CdnOrder::Cold => cache.assets(most, |asset| asset.used_ms),
     });

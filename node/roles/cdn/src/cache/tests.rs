@@ -7,6 +7,7 @@ use crate::body::Body;
 use crate::fill::{Response, Verdict};
 use crate::storable::is_personal;
 
+mod anonymous;
 mod fills;
 
 pub(crate) const NOW: u64 = 1_800_000_000_000;
@@ -21,6 +22,7 @@ fn cache() -> Arc<Cache> {
 pub(crate) fn get<'a>(path: &'a str, fields: &'a [Field<'a>]) -> Request<'a> {
     Request {
         app: "photos",
+        policy: Policy::Full,
         https: false,
         host: b"photos.test:8080",
         path: path.as_bytes(),

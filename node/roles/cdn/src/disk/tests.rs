@@ -6,7 +6,7 @@ use rung_api::Purge;
 
 use super::*;
 use crate::cache::tests::{FOR_ALL, NOW, get, ok};
-use crate::{Body, Cache, CacheConfig, Field, Look, Request, Response, Verdict};
+use crate::{Body, Cache, CacheConfig, Field, Look, Policy, Request, Response, Verdict};
 
 /// Stored in memory and written through, and stored only on disk.
 const SMALL: usize = 1_000;
@@ -202,7 +202,7 @@ async fn nothing_is_served_before_missed_purges_are_applied() {
     for (path, stays) in [("/purged", false), ("/missed", false), ("/stays", true)] {
         assert_eq!(hit(&cache, path, &[]).await.is_some(), stays, "{path}");
     }
-    assert_eq!(cache.retain_apps(|app| app != "photos"), 1);
+    assert_eq!(cache.retain_apps(|_| None), 1);
     cache.flush_disk();
     assert!(files(directory.path()).is_empty());
 }
@@ -245,4 +245,15 @@ fn the_cache_shrinks_to_leave_free_space() {
     assert_eq!(limit(10 * GIB, 8 * GIB, 500 * GIB, 7 * GIB), 5 * GIB);
     assert_eq!(limit(10 * GIB, GIB, 40 * GIB, 2 * GIB), 0);
     assert_eq!(limit(10 * GIB, 0, 4 * GIB, 3 * GIB), 2 * GIB);
+}
+
+#[tokio::test]
+async fn files_of_the_full_policy_are_not_served_without_it() {
+    let directory = tempfile::tempdir().unwrap();
+    store(&open(directory.path()), "/a", &[], SMALL).await;
+    let cache = open(directory.path());
+    let request = Request { policy: Policy::Anonymous, ..get("/a", &[]) };
+    assert!(matches!(look(&cache, &request, NOW).await, Look::Record(_)));
+    assert_eq!(cache.retain_apps(|_| Some(Policy::Full)), 0);
+    assert_eq!(cache.retain_apps(|_| Some(Policy::Anonymous)), 1);
 }

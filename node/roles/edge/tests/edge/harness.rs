@@ -83,7 +83,11 @@ impl Site {
             state: TargetState::Ready,
             since_ms: 0,
         };
-        let app = AppRoute { cached: true, ..AppRoute::new("app", Vec::new(), vec![instance]) };
+        let app = AppRoute {
+            cached: true,
+            has_cdn: true,
+            ..AppRoute::new("app", Vec::new(), vec![instance])
+        };
         balancer.update(RoutingTable::new(1, vec![app])).await;
         Site { cache, seen, balancer, _directory: directory }
     }

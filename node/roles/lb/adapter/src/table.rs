@@ -92,10 +92,12 @@ pub fn routes<'a>(
         let manifest = app.manifest();
         let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
         let routing = manifest.and_then(|it| it.web.routing.clone()).unwrap_or_default();
+        let has_cdn = manifest.is_some_and(|it| it.cdn.is_some());
         let mut main = AppRoute {
             idle_timeout: manifest.and_then(|manifest| manifest.web.idle_timeout()),
             buffer: manifest.and_then(|manifest| manifest.web.buffer_bytes),
-            cached: manifest.is_some_and(|it| it.cdn.is_some()) || has_static_files(app),
+            cached: has_cdn || has_static_files(app),
+            has_cdn,
             compress: manifest.is_some_and(|it| it.web.compress == Some(true)),
             is_static_only: manifest.is_some_and(|it| !it.has_web()),
             https_only: manifest.is_some_and(|manifest| manifest.web.https_only),
@@ -138,6 +140,7 @@ fn split_off(main: &mut AppRoute, domain: &str, port: &str, targets: Vec<Target>
     AppRoute {
         https_only: main.https_only,
         has_queue: main.has_queue,
+        has_cdn: main.has_cdn,
         idle_timeout: main.idle_timeout,
         blocked: main.blocked.clone(),
         trusted_proxies: main.trusted_proxies.clone(),
@@ -157,6 +160,7 @@ pub fn bucket_routes(me: NodeId, state: &State, s3: Option<SocketAddr>) -> Vec<A
         let server = s3.map(|address| Target::s3_server(me, dc, address));
         (!hosts.is_empty() || app.shared_static().is_some()).then(|| AppRoute {
             cached: manifest.cdn.is_some(),
+            has_cdn: manifest.cdn.is_some(),
             https_only: manifest.web.https_only,
             trusted_proxies: trusted_proxies(app),
             blocked: blocked(app),

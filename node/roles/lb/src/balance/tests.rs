@@ -54,6 +54,7 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         idle_timeout: None,
         buffer: 0,
         cached: false,
+        has_cdn: false,
         compress: false,
         is_static_only: false,
         https_only: false,

@@ -1,0 +1,71 @@
+//! What `ctl doctor` reports about apps that lose cache hits for lack of `[cdn]`.
+
+use rung_api::{CdnNode, CdnOrder, CdnWanted, Finding, Severity};
+use rung_control_plane::state::AppRecord;
+
+use crate::{CdnRole, stored};
+
+/// The first cluster format in which apps without `[cdn]` have a stricter policy on every node.
+pub const FORMAT: u32 = 21;
+
+const REMEDY: &str = "add [cdn] only if the app marks everything behind a login `private`, which \
+                      Next.js and express.static do not; otherwise no change is needed";
+
+pub async fn gather(role: &CdnRole) -> Vec<Finding> {
+    let state = role.host.control.state();
+    if state.format < FORMAT || state.apps.is_empty() {
+        return Vec::new();
+    }
+    let nodes = stored::everywhere(role, CdnWanted { order: CdnOrder::Top, most: 0 }).await.nodes;
+    state.apps.values().filter_map(|app| lost_hits(app, &nodes)).collect()
+}
+
+/// A warning for a release that had these hits before an upgrade, and a note for later ones.
+fn lost_hits(app: &AppRecord, nodes: &[CdnNode]) -> Option<Finding> {
+    let release = app.releases.get(&app.current?).filter(|it| it.manifest.cdn.is_none())?;
+    // The further routes of a Compose project are named `APP/SERVICE:PORT`.
+    let routes = nodes.iter().flat_map(|node| &node.declined);
+    let own = routes.filter(|(route, _)| route.split('/').next() == Some(app.name.as_str()));
+    let count = own.map(|(_, count)| *count).reduce(u64::saturating_add)?;
+    let (severity, history) = match release.format {
+        Some(FORMAT..) => (Severity::Ok, ""),
+        _ => (Severity::Warning, "; Rung cached those before version 0.8"),
+    };
+    let message = format!(
+        "{} has no [cdn], so the cache skipped {count} of its responses for a request's Cookie or \
+         Authorization, or for s-maxage without public{history}",
+        app.name
+    );
+    Some(rung_host::finding(severity, "cdn", message, REMEDY))
+}
+
+#[cfg(test)]
+mod tests {
+    use rung_control_plane::state::ReleaseRecord;
+    use rung_proto::Digest;
+
+    use super::*;
+
+    #[test]
+    fn only_a_release_from_before_the_upgrade_gets_a_warning() {
+        let nodes = ["a", "a/api:80", "ab"].map(|route| CdnNode {
+            declined: [(route.to_owned(), 2)].into(),
+            ..CdnNode::default()
+        });
+        let finding = |name: &str, section: &str, format| {
+            let text = format!("name = 'a'\ndomain = 'a.test'\nweb.command = 'x'\n{section}");
+            let manifest = rung_bundle::parse_manifest(&text).unwrap();
+            let release = ReleaseRecord::new(Digest([1; 32]), 1, manifest, 1);
+            let (name, releases) = (name.into(), [(1, ReleaseRecord { format, ..release })].into());
+            lost_hits(
+                &AppRecord { name, releases, current: Some(1), ..AppRecord::default() },
+                &nodes,
+            )
+        };
+        let severities =
+            [None, Some(20), Some(21)].map(|it| finding("a", "", it).unwrap().severity);
+        assert_eq!(severities, [Severity::Warning, Severity::Warning, Severity::Ok]);
+        assert!(finding("a", "", None).unwrap().message.contains("skipped 4 of"));
+        assert_eq!([finding("a", "[cdn]", None), finding("b", "", None)], [None, None]);
+    }
+}
