@@ -52,6 +52,10 @@ pub enum ImageError {
     Registry(#[from] RegistryError),
     #[error(transparent)]
     Manifest(#[from] ManifestError),
+    #[error("the image has no directory {0}")]
+    StaticMissing(String),
+    #[error("{dir} leads through a symbolic link to /{target}")]
+    StaticLink { dir: String, target: String },
     #[error("the image has neither ENTRYPOINT nor CMD")]
     NoCommand,
     #[error("the image's settings are not valid in rung.toml: {0}")]
@@ -100,6 +104,13 @@ impl From<ImageError> for Failure {
                 Code::InvalidManifest,
                 "correct the path in [image]; it is relative to the manifest",
             ),
+            ImageError::StaticMissing(_) => (
+                Code::InvalidManifest,
+                "correct [static] dir, or create the files when the image is built",
+            ),
+            ImageError::StaticLink { .. } => {
+                (Code::InvalidManifest, "set [static] dir to the link's target")
+            }
             ImageError::NoSource => (Code::InvalidManifest, "set one of them, or add --image"),
             ImageError::OldCluster => {
                 (Code::Precondition, "finish upgrading the cluster, or set container = false")

@@ -37,6 +37,9 @@ pub struct Recipe {
     pub reference: Option<String>,
     /// Local files and directories, by their path in the image.
     pub copy: BTreeMap<String, String>,
+    /// `[static] dir`, if the image supplies it.
+    #[serde(skip)]
+    pub static_dir: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -90,7 +93,7 @@ impl Template {
             error(it.span().map(|span| line_at(&text, span.start)), it.message())
         };
         let spanned = DeTable::parse(&text).map_err(syntax)?.into_inner();
-        let recipe = toml::from_str::<Sections>(&text).map_err(syntax)?.image;
+        let mut recipe = toml::from_str::<Sections>(&text).map_err(syntax)?.image;
         let get = |section: &str, key: &str| spanned.get(section)?.get_ref().get(key);
         let any = |keys: &[&str]| keys.iter().find_map(|key| get("image", key));
         let conflicts = [
@@ -103,7 +106,6 @@ impl Template {
                 ),
             },
             (spanned.get("build"), "an image is already built; remove [build]"),
-            (spanned.get("static"), "an image has no static files; remove [static]"),
             (get("web", "document_root"), "an image runs its own web server"),
         ];
         if let Some((Some(value), message)) = conflicts.iter().find(|it| it.0.is_some()) {
@@ -131,6 +133,7 @@ impl Template {
             });
             error(position.map(|offset| line_at(&text, offset)), &it.message)
         })?;
+        recipe.static_dir = manifest.release_files().map(|files| files.dir.clone());
         Ok(Self { table, manifest, recipe, needs_command })
     }
 

@@ -50,8 +50,12 @@ fn layer(entries: &[&str]) -> Vec<u8> {
 /// Lists a tree in the notation of [`layer`], as a node would read it.
 fn listing(tree: Tree) -> Vec<String> {
     let layers = tree.write("shop", Mode::Legacy, 1, &mut Default::default()).unwrap();
+    layer_listing(&layers[0])
+}
+
+fn layer_listing(layer: &Layer) -> Vec<String> {
     let mut lines = Vec::new();
-    visit(layers[0].file.as_ref().unwrap(), &Limits::default(), &mut |item| {
+    visit(layer.file.as_ref().unwrap(), &Limits::default(), &mut |item| {
         lines.push(match item {
             Item::Directory { path } => format!("{path}/"),
             Item::Symlink { path, target } => format!("{path}->{target}"),
@@ -75,6 +79,23 @@ fn flatten(layers: &[&[&str]], limits: &Limits) -> Result<Vec<String>, ImageErro
 
 fn flat(layers: &[&[&str]]) -> Vec<String> {
     flatten(layers, &Limits::default()).unwrap()
+}
+
+#[test]
+fn the_static_directory_is_the_first_layer() {
+    let mut tree = Tree::new(&Limits::default()).unwrap();
+    tree.apply(&layer(&["app/a=1", "app/web/b=2", "app/web2=3", "srv->app"])[..]).unwrap();
+    tree.apply(&layer(&["app/web/c=4"])[..]).unwrap();
+    for dir in ["/none", "/app/a"] {
+        assert!(matches!(tree.set_static_dir(dir), Err(ImageError::StaticMissing(_))), "{dir}");
+    }
+    assert!(tree.set_static_dir("/srv/web").unwrap_err().to_string().ends_with("to /app/web"));
+    tree.set_static_dir("/app/web").unwrap();
+    let layers = tree.write("shop", Mode::Process, 48, &mut Default::default()).unwrap();
+    assert_eq!(
+        Vec::from_iter(layers.iter().map(|it| layer_listing(it).join(" "))),
+        ["app/ app/web/ app/web/b=2 app/web/c=4", "app/ app/a=1 app/web2=3 srv->app"]
+    );
 }
 
 #[test]

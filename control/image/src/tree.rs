@@ -33,6 +33,7 @@ pub struct Tree {
     limits: Limits,
     /// The number of entries whose names a layer cannot represent, and the first of them.
     skipped: Option<(usize, String)>,
+    static_dir: Option<String>,
 }
 
 struct Node {
@@ -61,6 +62,7 @@ impl Tree {
             layer: 0,
             limits: *limits,
             skipped: None,
+            static_dir: None,
         })
     }
 
@@ -276,6 +278,22 @@ impl Tree {
             file.rewind().map(|()| file)
         };
         self.apply(pack().map_err(|source| ImageError::Input { path: path.to_owned(), source })?)
+    }
+
+    /// Reserves the first layer for `[static] dir`, so that load balancers need no other.
+    ///
+    /// # Errors
+    /// When `dir` is not the real path of a directory.
+    pub fn set_static_dir(&mut self, dir: &str) -> Result<(), ImageError> {
+        let target = self.resolve(dir)?;
+        if !matches!(self.kind(&target), Some(Kind::Directory)) {
+            return Err(ImageError::StaticMissing(dir.to_owned()));
+        }
+        if target != normalize(dir) {
+            return Err(ImageError::StaticLink { dir: dir.to_owned(), target });
+        }
+        self.static_dir = Some(target);
+        Ok(())
     }
 
     /// The path of a file with exactly this content, unless that is empty.

@@ -35,6 +35,7 @@ static SITE: LazyLock<Site<Loaded>> = LazyLock::new(|| {
         prefix: String::new(),
         fallback: Some("a/index.html".to_owned()),
         fallback_except: vec!["/api".to_owned()],
+        rules: Default::default(),
     };
     let (incoming, recent, older) = Default::default();
     Site { has_app: false, current: Some(mount), incoming, recent, older }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
 
 use ring::digest::{SHA256, digest};
 use rung_bundle::layer::MARKER;
@@ -58,8 +59,16 @@ impl Tree {
     ) -> Result<Vec<Layer>, ImageError> {
         self.remove(MARKER, usize::MAX);
         self.link_programs();
-        let (leaves, mut layers) = (self.leaves(), Vec::new());
-        for range in partition(&leaves, max) {
+        let (mut leaves, mut layers) = (self.leaves(), Vec::new());
+        let is_static = |leaf: &Leaf<'_>| {
+            self.static_dir.as_ref().is_some_and(|dir| Path::new(leaf.path).starts_with(dir))
+        };
+        leaves.sort_by_key(|leaf| !is_static(leaf));
+        let ranges = match leaves.split_at(leaves.partition_point(is_static)) {
+            (files @ [_, ..], rest) if max > 1 => [vec![files], partition(rest, max - 1)].concat(),
+            _ => partition(&leaves, max),
+        };
+        for range in ranges {
             let input = format!("{app} {mode:?} {}", self.hash(range).map_err(ImageError::Spool)?);
             let written = cache
                 .get_or(input.as_bytes(), |_| Ok(vec![self.write_layer(app, range, mode)?]))?;

@@ -208,13 +208,17 @@ impl Converter {
         status: &watch::Sender<String>,
     ) -> Result<Vec<Layer>, ImageError> {
         let Self { app, folder, env_file, cache, warnings, .. } = self;
-        let input = format!("{app} {mode:?} {max_layers} {}", image.fingerprint());
+        let static_dir = recipe.static_dir.as_deref();
+        let input = format!("{app} {mode:?} {max_layers} {static_dir:?} {}", image.fingerprint());
         let mut convert = |cache: &mut LayerCache| {
             let mut tree = image.flatten(&mut |done, total| {
                 status.send_replace(meter::fraction("reading the image", done, total));
             })?;
             for (target, path) in &recipe.copy {
                 tree.copy(&folder.join(path), target)?;
+            }
+            if let Some(dir) = static_dir {
+                tree.set_static_dir(dir)?;
             }
             warnings.extend(tree.warning());
             let secrets =

@@ -12,8 +12,10 @@
 use crate::manifest;
 
 mod git;
+mod selection;
 
 pub use git::GitIgnore;
+pub use selection::{PatternError, Selection};
 
 /// The line of a `.rungignore` that also excludes what Git ignores.
 pub const INCLUDE_GITIGNORE: &str = "#!include:.gitignore";

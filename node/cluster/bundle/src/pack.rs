@@ -193,7 +193,8 @@ fn check_error_pages(manifest: &Manifest, found: &[Found]) -> Result<(), PackErr
 
 /// Refuses to replace a whole site with an empty one.
 fn check_static_site(manifest: &Manifest, found: &[Found]) -> Result<(), PackError> {
-    let Some(files) = manifest.files.as_ref().filter(|_| manifest.build.is_none()) else {
+    let is_in_bundle = manifest.build.is_none() && manifest.image.is_none();
+    let Some(files) = manifest.files.as_ref().filter(|_| is_in_bundle) else {
         return Ok(());
     };
     let required = match &files.fallback {

@@ -5,6 +5,10 @@ use toml::Spanned;
 
 use super::{Manifest, ManifestError, Reader, Web};
 
+mod rules;
+
+pub use rules::FileRules;
+
 /// Longest path, in bytes.
 const MAX_PATH: usize = 1024;
 const MAX_EXCLUDED: usize = 32;
@@ -12,7 +16,7 @@ const MAX_EXCLUDED: usize = 32;
 /// Files of an app that the section `[static]` names.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Files {
-    /// Their folder in the app's.
+    /// Their folder in the app's, or its absolute path in an image.
     pub dir: String,
     /// Their URL prefix, without a final slash. Empty for the root of the site.
     pub path: String,
@@ -22,6 +26,8 @@ pub struct Files {
     /// URL prefixes, without a final slash, that never get the fallback page.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fallback_except: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<Box<FileRules>>,
 }
 
 #[derive(Deserialize)]
@@ -31,6 +37,9 @@ pub(super) struct RawFiles {
     path: Option<Spanned<String>>,
     fallback: Option<Spanned<String>>,
     fallback_except: Option<Spanned<Vec<String>>>,
+    immutable: Option<Spanned<rules::RawImmutable>>,
+    headers: Option<rules::RawHeaders>,
+    immutable_headers: Option<rules::RawHeaders>,
 }
 
 impl Files {
@@ -54,14 +63,33 @@ impl Manifest {
         self.web.compress.is_some() || self.files.as_ref().is_some_and(is_new)
     }
 
-    /// A shared directory is read from the bucket on each request, so it cannot be a whole site.
-    pub(super) fn check_shared_static(&self) -> Result<(), ManifestError> {
+    /// Whether `[static]` has rules or is in an image, which need format 21.
+    pub(super) fn has_static_rules_or_image(&self) -> bool {
+        self.files.as_ref().is_some_and(|it| it.rules.is_some() || self.image.is_some())
+    }
+
+    /// Its static files, unless they are in a shared directory.
+    pub fn release_files(&self) -> Option<&Files> {
+        self.files
+            .as_ref()
+            .filter(|files| !self.local_bucket().is_some_and(|it| it.shares(&files.dir)))
+    }
+
+    /// Neither an image's directory nor a shared one, which is read from the bucket on each
+    /// request, can be a whole site.
+    pub(super) fn check_static(&self) -> Result<(), ManifestError> {
+        if self.files.is_some() && self.image.is_some() && !self.has_web() {
+            let message = "[static] in an image needs a web process; add `domain` and [web]";
+            return Err(ManifestError { line: None, message: message.to_owned() });
+        }
         let Some((files, bucket)) = self.files.as_ref().zip(self.local_bucket()) else {
             return Ok(());
         };
-        if bucket.shares(&files.dir) && (files.path.is_empty() || files.fallback.is_some()) {
+        let needs_release =
+            files.path.is_empty() || files.fallback.is_some() || files.rules.is_some();
+        if bucket.shares(&files.dir) && needs_release {
             let message = "[static] in a shared directory needs a `path` such as \"/media\", \
-                           and cannot have a `fallback`";
+                           and cannot have a `fallback`, `immutable` or `headers`";
             return Err(ManifestError { line: None, message: message.to_owned() });
         }
         Ok(())
@@ -73,8 +101,12 @@ pub(super) fn files(
     reader: Reader<'_>,
     raw: &RawFiles,
     has_processes: bool,
+    has_image: bool,
 ) -> Result<Files, ManifestError> {
     let dir = reader.read(&raw.dir, |dir| match dir.trim_end_matches('/') {
+        dir if has_image => prefix(dir).ok_or_else(|| {
+            "expected an absolute path in the image, such as \"/app/public\"".to_owned()
+        }),
         "." if has_processes => Err("\".\" would publish the app's code; name a subfolder".into()),
         dir if dir == "." || is_relative(dir) => Ok(dir.to_owned()),
         _ => Err("expected a folder of the app, such as \"static\" or \"web/public\"".to_owned()),
@@ -105,6 +137,7 @@ pub(super) fn files(
         path: path.unwrap_or_else(|| default_path.to_owned()),
         fallback,
         fallback_except: except.unwrap_or_default(),
+        rules: rules::rules(reader, raw)?.map(Box::new),
     })
 }
 
@@ -167,6 +200,38 @@ mod tests {
     fn only_a_site_without_processes_may_publish_its_whole_folder() {
         assert_eq!(read("[static]\ndir = '.'").unwrap().format(), 16);
         assert!(read(&format!("{WEB}[static]\ndir = '.'")).is_err());
+    }
+
+    #[test]
+    fn rules_are_checked_and_need_format_21() {
+        let parse = |keys: &str| read(&format!("{WEB}[static]\ndir = 'dist'\n{keys}"));
+        for keys in ["immutable = false", "immutable = ['a/']", "headers = {}", "headers.A = 'b'"] {
+            assert_eq!(parse(keys).unwrap().format(), 21, "{keys}");
+        }
+        for bad in [
+            "immutable = 'a'",
+            "immutable = ['../a']",
+            "headers.Content-Length = '1'",
+            "headers.'a: b' = 'c'",
+            r#"headers.A = "b\r\nC: d""#,
+            "headers = { A = 'b', a = 'c' }",
+            &format!("headers.A = '{}'", "b".repeat(4096)),
+        ] {
+            assert_eq!(parse(bad).unwrap_err().line, Some(7), "{bad}");
+        }
+        assert!(parse("immutable_headers.A = 'b'").is_err());
+        assert!(parse("immutable = true\n[files]\ndirs = ['dist']").is_err());
+    }
+
+    #[test]
+    fn the_directory_of_an_image_is_absolute_and_needs_format_21() {
+        let image = format!("[image]\nlayer = '{}'", "0".repeat(64));
+        let parse = |web: &str, dir: &str| read(&format!("{web}[static]\ndir = '{dir}'\n{image}"));
+        assert_eq!(parse(WEB, "/app/.next/static/").unwrap().format(), 21);
+        assert!(parse("", "/app").is_err());
+        for bad in ["dist", ".", "/", "/app/.."] {
+            assert_eq!(parse(WEB, bad).unwrap_err().line, Some(6), "{bad}");
+        }
     }
 
     #[test]

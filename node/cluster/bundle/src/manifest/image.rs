@@ -18,6 +18,7 @@ const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PI
 /// An OCI image that was flattened, and split into layers that share only directories.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Image {
+    /// The first layer, which contains all of `[static] dir`.
     pub layer: Digest,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_layers: Vec<Digest>,

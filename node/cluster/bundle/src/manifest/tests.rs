@@ -341,6 +341,7 @@ fn files_have_a_folder_and_a_place_on_the_site() {
             path: path.into(),
             fallback: None,
             fallback_except: Vec::new(),
+            rules: None,
         })
     };
     assert_eq!(read("[static]\ndir = \"public/\"").unwrap(), files("public", "/static"));

@@ -153,8 +153,8 @@ impl Description {
 
 impl Variant {
     /// Evaluates the request's conditions and range.
-    pub fn respond(&self, request: &[Field<'_>], head_only: bool, is_versioned: bool) -> Response {
-        let head = if is_versioned { &self.versioned } else { &self.plain };
+    pub fn respond(&self, request: &[Field<'_>], head_only: bool, is_immutable: bool) -> Response {
+        let head = if is_immutable { &self.versioned } else { &self.plain };
         // A file's age is always zero, so the time is irrelevant.
         let (head, range) = head.respond(request, head_only, self.content.size(), 0);
         Response { head, body: self.content.slice(range) }

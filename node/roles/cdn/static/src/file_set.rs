@@ -13,7 +13,7 @@ use crate::storage::{MemoryBudget, Storage, Stored};
 
 const MAX_FILES: usize = 20_000;
 /// How deep folders may be nested.
-const MAX_DEPTH: usize = 16;
+pub const MAX_DEPTH: usize = 16;
 /// The only name with a leading dot that is served (RFC 8615).
 const WELL_KNOWN: &str = ".well-known";
 

@@ -9,12 +9,14 @@ mod file_set;
 mod media_type;
 mod names;
 mod response;
+mod rules;
 mod site;
 mod storage;
 
 pub use asset::Compression;
 pub use file_set::FileSet;
 pub use response::Response;
+pub use rules::Rules;
 pub use site::{Availability, Lookup, Mount, Release, Site};
 pub use storage::{Content, MemoryBudget};
 

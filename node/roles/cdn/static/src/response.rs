@@ -38,7 +38,21 @@ impl Response {
 
     /// Marks a response whose URL has other content for requests that do not accept HTML.
     pub(crate) fn vary_by_accept(&mut self) {
-        self.head.truncate(self.head.len().saturating_sub(2));
-        self.head.extend_from_slice(b"vary: Accept\r\n\r\n");
+        self.add_headers("vary: Accept\r\n");
+    }
+
+    pub(crate) fn add_headers(&mut self, lines: &str) {
+        let end = self.head.len().saturating_sub(2);
+        self.head.splice(end..end, lines.bytes());
+    }
+
+    /// An empty value removes the header. A response without it, such as a 416, stays so.
+    pub(crate) fn replace_cache_control(&mut self, value: &str) {
+        let name = b"\r\ncache-control: ";
+        let Some(line) = self.head.windows(name.len()).position(|it| it == name) else { return };
+        let start = line + name.len();
+        let length = self.head[start..].iter().take_while(|byte| **byte != b'\r').count();
+        let from = if value.is_empty() { line } else { start };
+        self.head.splice(from..start + length, value.bytes());
     }
 }

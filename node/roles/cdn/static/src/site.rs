@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use rung_cdn::Field;
 
-use crate::asset::{Asset, Compression};
+use crate::asset::Compression;
 use crate::file_set::FileSet;
 use crate::names::{below, decode, extension, is_fingerprinted};
 use crate::response::Response;
+use crate::rules::Rules;
 
 const INDEX_PAGE: &str = "index.html";
 const NOT_FOUND_PAGE: &str = "404.html";
@@ -34,6 +35,7 @@ pub struct Mount<R> {
     pub prefix: String,
     pub fallback: Option<String>,
     pub fallback_except: Vec<String>,
+    pub rules: Rules,
 }
 
 /// The static files of an app.
@@ -46,7 +48,7 @@ pub struct Site<R> {
     pub incoming: Vec<Mount<R>>,
     /// Releases whose pages may still be open in browsers.
     pub recent: Vec<Mount<R>>,
-    /// The other retained releases, which are reachable only by their versioned URLs.
+    /// The other retained releases. Only their immutable files keep their plain URLs.
     pub older: Vec<Mount<R>>,
 }
 
@@ -80,6 +82,14 @@ enum Purpose {
     NotFound,
 }
 
+/// The list of a [`Site`] that a release is in.
+#[derive(Clone, Copy)]
+enum Age {
+    Incoming,
+    Recent,
+    Older,
+}
+
 impl<R: Release> Site<R> {
     pub fn mounts(&self) -> impl Iterator<Item = &Mount<R>> {
         self.current.iter().chain(&self.incoming).chain(&self.recent).chain(&self.older)
@@ -87,72 +97,90 @@ impl<R: Release> Site<R> {
 
     /// Finds the response to a GET or HEAD request. `target` is its path and query.
     ///
-    /// A request has to look again at most three times: for the current release, for all other
-    /// releases together, and for a compression.
+    /// A request has to look again at most four times: for the current release, for the incoming
+    /// and recent ones, for the older ones, and for a compression.
     pub fn look(&self, target: &[u8], head_only: bool, fields: &[Field<'_>]) -> Lookup<'_, R> {
         let query_start = target.iter().position(|byte| *byte == b'?');
         let (path, query) = target.split_at(query_start.unwrap_or(target.len()));
         let request = Request { path, query, head_only, fields };
         if let Some((mount, rest)) = self.mounts().find_map(|it| Some((it, it.versioned(path)?))) {
-            let found =
-                mount.with_files(|files| self.find(files, rest, Purpose::Versioned, &request));
+            let found = self.find(mount, rest, Purpose::Versioned, &request);
             return found.unwrap_or_else(|| self.not_found(&request));
         }
         let current = self.current.as_ref().and_then(|it| Some((it, below(path, &it.prefix)?)));
-        let in_current = |(mount, rest): (_, _)| {
-            Mount::with_files(mount, |files| self.find(files, rest, Purpose::Plain, &request))
-        };
-        (current.and_then(in_current))
+        (current.and_then(|(mount, rest)| self.find(mount, rest, Purpose::Plain, &request)))
             .or_else(|| self.find_in_other_releases(&request))
             .or_else(|| self.fallback(current?.0, &request))
             .unwrap_or_else(|| self.not_found(&request))
     }
 
     /// `rest` is the path below the prefix.
-    fn find(
+    fn find<'a>(
         &self,
-        files: &FileSet,
+        mount: &'a Mount<R>,
         rest: &[u8],
         purpose: Purpose,
         request: &Request<'_>,
-    ) -> Option<Lookup<'_, R>> {
-        let decoded = decode(rest)?;
-        let name = decoded.strip_prefix('/').unwrap_or(&decoded);
-        if decoded.ends_with('/') {
-            return Some(request.serve(files.get(&format!("{name}{INDEX_PAGE}"))?, purpose));
-        }
-        // Static site generators link to `about.html` as `/about`.
-        let page = || (!self.has_app).then(|| files.get(&format!("{name}.html"))).flatten();
-        if let Some(asset) = files.get(name).or_else(page) {
-            return Some(request.serve(asset, purpose));
-        }
-        files.get(&format!("{decoded}/{INDEX_PAGE}")[1..])?;
-        Some(Lookup::Response(Response::add_slash(request.path, request.query)))
+    ) -> Option<Lookup<'a, R>> {
+        mount.with_files(|files| {
+            let serve = |name: &str| mount.serve(files, name, purpose, request);
+            let decoded = decode(rest)?;
+            let name = decoded.strip_prefix('/').unwrap_or(&decoded);
+            if decoded.ends_with('/') {
+                return serve(&format!("{name}{INDEX_PAGE}"));
+            }
+            // Static site generators link to `about.html` as `/about`.
+            let page = || (!self.has_app).then(|| serve(&format!("{name}.html"))).flatten();
+            serve(name).or_else(page).or_else(|| {
+                files.get(&format!("{decoded}/{INDEX_PAGE}")[1..])?;
+                Some(Lookup::Response(Response::add_slash(request.path, request.query)))
+            })
+        })
     }
 
     fn find_in_other_releases(&self, request: &Request<'_>) -> Option<Lookup<'_, R>> {
-        let incoming = self.incoming.iter().map(|mount| (mount, true));
+        let incoming = self.incoming.iter().map(|mount| (mount, Age::Incoming));
+        let recent = self.recent.iter().map(|mount| (mount, Age::Recent));
+        let older = self.older.iter().map(|mount| (mount, Age::Older));
+        self.find_among(incoming.chain(recent), request).or_else(|| self.find_among(older, request))
+    }
+
+    fn find_among<'a>(
+        &'a self,
+        mounts: impl Iterator<Item = (&'a Mount<R>, Age)>,
+        request: &Request<'_>,
+    ) -> Option<Lookup<'a, R>> {
         let mut not_loaded = Vec::new();
-        for (mount, is_incoming) in incoming.chain(self.recent.iter().map(|it| (it, false))) {
+        for (mount, age) in mounts {
             let rest = below(request.path, &mount.prefix).and_then(|rest| rest.get(1..));
             let Some(name) = rest.and_then(decode) else { continue };
-            if !is_incoming && !is_fingerprinted(&name) {
-                continue;
-            }
+            let is_reachable = || self.keeps_plain_url(mount, age, &name);
             match mount.release.files() {
-                Availability::Ready(files) => {
-                    if let Some(asset) = files.get(&name) {
-                        return Some(request.serve(asset, Purpose::Plain));
-                    }
+                Availability::Ready(files) if files.get(&name).is_some() && is_reachable() => {
+                    return mount.serve(files, &name, Purpose::Plain, request);
                 }
                 // The app's routes must not stall while a deploy unpacks the next release.
                 Availability::NotLoaded
                     if mount.prefix.is_empty() && extension(&name).is_none() => {}
-                Availability::NotLoaded => not_loaded.push(&mount.release),
-                Availability::Failed => {}
+                Availability::NotLoaded if is_reachable() => not_loaded.push(&mount.release),
+                _ => {}
             }
         }
         (!not_loaded.is_empty()).then_some(Lookup::Load(not_loaded))
+    }
+
+    fn keeps_plain_url(&self, mount: &Mount<R>, age: Age, name: &str) -> bool {
+        match (age, mount.rules.is_immutable(name)) {
+            (Age::Incoming, _) => true,
+            (_, Some(is_immutable)) => is_immutable,
+            (Age::Older, None) => false,
+            // The deploy that first declares the files already protects the pages that are open.
+            (Age::Recent, None) => {
+                let current = self.current.as_ref().filter(|it| it.prefix == mount.prefix);
+                is_fingerprinted(name)
+                    || current.and_then(|it| it.rules.is_immutable(name)) == Some(true)
+            }
+        }
     }
 
     /// The page of a single-page app, if the request is for one of its routes.
@@ -165,17 +193,17 @@ impl<R: Release> Site<R> {
         if !is_route || path.contains("/.") || mount.fallback_except.iter().any(is_excepted) {
             return None;
         }
-        mount.with_files(|files| Some(request.serve(files.get(page)?, Purpose::Fallback)))
+        mount.with_files(|files| mount.serve(files, page, Purpose::Fallback, request))
     }
 
     fn not_found(&self, request: &Request<'_>) -> Lookup<'_, R> {
         if self.has_app {
             return Lookup::Miss;
         }
-        let page =
-            |files: &FileSet| Some(request.serve(files.get(NOT_FOUND_PAGE)?, Purpose::NotFound));
-        (self.current.as_ref().and_then(|mount| mount.with_files(page)))
-            .unwrap_or_else(|| Lookup::Response(Response::not_found(request.head_only)))
+        let page = self.current.as_ref().and_then(|mount| {
+            mount.with_files(|files| mount.serve(files, NOT_FOUND_PAGE, Purpose::NotFound, request))
+        });
+        page.unwrap_or_else(|| Lookup::Response(Response::not_found(request.head_only)))
     }
 }
 
@@ -196,25 +224,43 @@ impl<R: Release> Mount<R> {
             Availability::Failed => Some(Lookup::Miss),
         }
     }
-}
 
-impl Request<'_> {
-    fn serve<'a, R>(&self, asset: &Arc<Asset>, purpose: Purpose) -> Lookup<'a, R> {
-        let variant = match asset.select(self.fields) {
+    fn serve(
+        &self,
+        files: &FileSet,
+        name: &str,
+        purpose: Purpose,
+        request: &Request<'_>,
+    ) -> Option<Lookup<'_, R>> {
+        let variant = match files.get(name)?.select(request.fields) {
             Ok(variant) => variant,
-            Err(compression) => return Lookup::Compress(compression),
+            Err(compression) => return Some(Lookup::Compress(compression)),
         };
         // Conditions and ranges do not apply to an error page.
-        let fields = if purpose == Purpose::NotFound { &[] } else { self.fields };
-        let mut response = variant.respond(fields, self.head_only, purpose == Purpose::Versioned);
+        let fields = if purpose == Purpose::NotFound { &[] } else { request.fields };
+        let rules = &self.rules;
+        let is_immutable = purpose != Purpose::Fallback && rules.is_immutable(name) == Some(true);
+        let headers = if is_immutable { &rules.immutable_headers } else { &rules.headers };
+        let mut response = variant.respond(
+            fields,
+            request.head_only,
+            is_immutable || purpose == Purpose::Versioned,
+        );
+        response.add_headers(&headers.lines);
+        if let (Purpose::Plain | Purpose::Fallback, Some(value)) = (purpose, &headers.cache_control)
+        {
+            response.replace_cache_control(value);
+        }
         match purpose {
             Purpose::Fallback => response.vary_by_accept(),
             Purpose::NotFound => response.set_status_not_found(),
             Purpose::Plain | Purpose::Versioned => {}
         }
-        Lookup::Response(response)
+        Some(Lookup::Response(response))
     }
+}
 
+impl Request<'_> {
     fn accepts_html(&self) -> bool {
         let accept = self.fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(b"accept"));
         let mut types = accept.flat_map(|(_, value)| value.split(|byte| b",;".contains(byte)));

@@ -37,6 +37,7 @@ fn mount(version: &str, prefix: &str, files: &[(&str, &str)]) -> Mount<Option<Fi
         prefix: prefix.to_owned(),
         fallback: None,
         fallback_except: Vec::new(),
+        rules: Rules::default(),
     }
 }
 
@@ -347,4 +348,65 @@ fn hashes_of_common_build_tools_are_recognized() {
     ] {
         assert!(!is_fingerprinted(name), "{name}");
     }
+}
+
+fn declared(keys: &str, files: &[(&str, &str)]) -> Mount<Option<FileSet>> {
+    let text = format!("name = 'a'\ndomain = 'a.test'\n[static]\ndir = 'dist'\n{keys}");
+    let rules = rung_bundle::parse_manifest(&text).unwrap().files.unwrap().rules.unwrap();
+    Mount { rules: Rules::new(&rules), ..mount("v", "", files) }
+}
+
+#[test]
+fn declared_headers_replace_the_defaults() {
+    const YEAR: &str = "public, max-age=31536000, immutable";
+    let files = [("a/x.js", "x"), ("a/x.html", "x"), ("b.js", "b"), ("404.html", "sorry")];
+    for (keys, expected) in [
+        ("", [YEAR, "no-cache", "public, max-age=60"]),
+        ("headers.Cache-Control = 'max-age=5'", [YEAR, "max-age=5", "max-age=5"]),
+        (
+            "immutable_headers.Cache-Control = 'private'",
+            ["private", "no-cache", "public, max-age=60"],
+        ),
+    ] {
+        let keys = format!("immutable = ['a/']\nheaders.Access-Control-Allow-Origin = '*'\n{keys}");
+        let site = Site { current: Some(declared(&keys, &files)), has_app: false, ..site("", &[]) };
+        let cases = ["/a/x.js", "/a/x.html", "/b.js"].into_iter().zip(expected);
+        for (path, expected) in cases.chain([("/@v/b.js", YEAR), ("/a/gone.js", "no-cache")]) {
+            for header in [GZIP, ("If-None-Match", "*"), ("Range", "bytes=0-0")] {
+                let reply = get(&site, path, &[header]);
+                assert_eq!(reply.header("cache-control"), Some(expected), "{path}, {keys}");
+                assert_eq!(reply.header("access-control-allow-origin"), Some("*"));
+            }
+        }
+        assert_eq!(get(&site, "/b.js", &[("Range", "bytes=9-")]).header("cache-control"), None);
+    }
+}
+
+#[test]
+fn declared_files_of_all_retained_releases_stay_reachable_whatever_their_names() {
+    let chunks = |files: &[(&str, &str)]| declared("immutable = ['/c/']", files);
+    let mut site = Site { current: Some(chunks(&[("c/new.js", "4")])), ..site("", &[]) };
+    site.recent.push(chunks(&[("c/0-x_~.js", "3"), ("c/a.html", "3"), ("a.3f2a9c1b.js", "3")]));
+    site.recent.push(mount("v2", "", &[("c/undeclared.js", "2")]));
+    site.older = vec![chunks(&[("c/d/e.bin", "1")]), mount("v0", "", &[("c/deleted.js", "0")])];
+    let cases = [
+        ("/c/0-x_~.js", "200 3"),
+        ("/c/a.html", "app"),
+        ("/a.3f2a9c1b.js", "app"),
+        ("/c/undeclared.js", "200 2"),
+        ("/c/d/e.bin", "200 1"),
+        ("/c/deleted.js", "app"),
+    ];
+    expect(&site, &[], &cases);
+    site.older = vec![chunks(&[])];
+    expect(&site, &[], &[("/c/0-x_~.js", "200 3"), ("/c/d/e.bin", "load"), ("/api.json", "app")]);
+}
+
+#[test]
+fn an_empty_value_omits_a_header() {
+    let keys =
+        "immutable = true\nheaders.A = 'b'\nimmutable_headers = { A = '', Cache-Control = '' }";
+    let site = Site { current: Some(declared(keys, &[("a.js", "a")])), ..site("", &[]) };
+    let reply = get(&site, "/a.js", &[]);
+    assert_eq!([reply.header("a"), reply.header("cache-control")], [None, None]);
 }

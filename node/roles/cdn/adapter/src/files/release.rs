@@ -24,6 +24,8 @@ pub struct ReleaseFiles {
     /// The bundle or layer that contains them.
     pub digest: Digest,
     pub dir: String,
+    /// Older releases are read from the disk, which leaves the memory to the current ones.
+    pub is_older: bool,
     files: OnceLock<FileSet>,
     loading: Mutex<()>,
     failed_at: ArcSwapOption<Instant>,
@@ -42,9 +44,17 @@ impl Release for ReleaseFiles {
 }
 
 impl ReleaseFiles {
-    pub fn new(digest: Digest, dir: &str) -> Arc<Self> {
+    pub fn new(digest: Digest, dir: &str, is_older: bool) -> Arc<Self> {
         let (files, loading, failed_at, is_preloaded) = Default::default();
-        Arc::new(Self { digest, dir: dir.to_owned(), files, loading, failed_at, is_preloaded })
+        Arc::new(Self {
+            digest,
+            dir: dir.to_owned(),
+            is_older,
+            files,
+            loading,
+            failed_at,
+            is_preloaded,
+        })
     }
 
     /// True only for the first call.
@@ -58,6 +68,7 @@ impl ReleaseFiles {
         if !matches!(self.files(), Availability::NotLoaded) {
             return;
         }
+        let memory = if self.is_older { MemoryBudget::new(0) } else { memory };
         match self.unpack(host, memory).await {
             Ok(files) => drop(self.files.set(files)),
             Err(error) => {
@@ -92,7 +103,7 @@ impl ReleaseFiles {
 
 /// Resolves a folder of a release. The links of a build result may lead anywhere.
 fn resolve(release: &Path, dir: &str) -> Option<PathBuf> {
-    let resolved = release.join(dir).canonicalize().ok()?;
+    let resolved = release.join(dir.trim_start_matches('/')).canonicalize().ok()?;
     (resolved.starts_with(release) && resolved.is_dir()).then_some(resolved)
 }
 

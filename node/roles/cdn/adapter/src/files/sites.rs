@@ -8,13 +8,14 @@ use rung_control_plane::State;
 use rung_control_plane::decisions::rollout;
 use rung_control_plane::state::{AppRecord, ReleaseRecord};
 use rung_proto::Digest;
-use rung_static::Mount;
+use rung_static::{Mount, Rules};
 
 use super::release::ReleaseFiles;
 
 /// Hexadecimal digits of a release's digest in its URLs.
 const VERSION_DIGITS: usize = 12;
-/// Releases besides the current one whose fingerprinted assets keep their plain URLs.
+/// Releases besides the current one that stay in memory, and whose fingerprinted assets keep their
+/// plain URLs without a declaration.
 const RECENT_RELEASES: usize = 2;
 
 type Site = rung_static::Site<ReleaseFiles>;
@@ -44,7 +45,7 @@ pub fn needed_soon(sites: &Sites) -> impl Iterator<Item = &Arc<ReleaseFiles>> {
 /// The value of `CDN_URL`.
 pub fn url(release: &ReleaseRecord) -> Option<String> {
     let files = release.manifest.files.as_ref()?;
-    if is_shared(release) {
+    if release.manifest.release_files().is_none() {
         return Some(files.path.clone());
     }
     Some(format!("{}/@{}", files.path, version(source(release)?)))
@@ -67,13 +68,16 @@ fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
             .flat_map(|it| it.mounts().filter(|_| !is_older).chain(&it.older))
             .chain(site.mounts())
             .map(|mount| &mount.release)
+            .filter(|known| is_older || !known.is_older)
             .find(|known| known.digest == digest && known.dir == files.dir);
         let mount = Mount {
-            release: known.map_or_else(|| ReleaseFiles::new(digest, &files.dir), Arc::clone),
+            release: known
+                .map_or_else(|| ReleaseFiles::new(digest, &files.dir, is_older), Arc::clone),
             version: version(digest),
             prefix: files.path.clone(),
             fallback: files.fallback.clone(),
             fallback_except: files.fallback_except.clone(),
+            rules: files.rules.as_deref().map(Rules::new).unwrap_or_default(),
         };
         if *number == current {
             site.current = Some(mount);
@@ -93,17 +97,11 @@ fn version(digest: Digest) -> String {
     digest.to_string().chars().take(VERSION_DIGITS).collect()
 }
 
-/// Whether the static files of a release are in its bucket, from which the S3 server serves them.
-fn is_shared(release: &ReleaseRecord) -> bool {
-    let both = release.manifest.local_bucket().zip(release.manifest.files.as_ref());
-    both.is_some_and(|(bucket, files)| bucket.shares(&files.dir))
-}
-
 /// The bundle or layer with the static files of a release, once it is built.
 fn source(release: &ReleaseRecord) -> Option<Digest> {
-    let part = Part::of(&release.manifest.files.as_ref().filter(|_| !is_shared(release))?.dir);
+    let part = Part::of(&release.manifest.release_files()?.dir);
     if release.manifest.build.is_none() {
-        return Some(release.digest);
+        return Some(release.manifest.image.as_ref().map_or(release.digest, |image| image.layer));
     }
     let layers = &release.builds.values().next()?.layers;
     Part::ALL.into_iter().zip(layers).find(|(it, _)| *it == part).map(|(_, layer)| *layer)
@@ -139,5 +137,7 @@ mod tests {
         assert!(Arc::ptr_eq(&after.current.unwrap().release, &during.incoming[0].release));
         assert!(!Arc::ptr_eq(&after.older[0].release, &during.recent[1].release));
         assert!(Arc::ptr_eq(&after.older[1].release, &during.older[0].release));
+        let rolled_back = site(&app(1), &State::default(), Some(&during)).unwrap();
+        assert!(during.older[0].release.is_older && !rolled_back.current.unwrap().release.is_older);
     }
 }
