@@ -81,6 +81,7 @@ fn a_debian_image_serves_requests_and_reaches_its_database() {
     write_file(&outside, "hosts", "the node's");
     write_file(&app, "srv/server.pl", SERVER);
     write_file(&app, "srv/.wh.deleted", "");
+    write_file(&app, "usr/share/shop/chunk.js", "chunk");
     fs::create_dir(app.join("etc")).unwrap();
     symlink(outside.join("hosts"), app.join("etc/hosts")).unwrap();
     symlink(&outside, app.join("dev")).unwrap();
@@ -118,6 +119,19 @@ fn a_debian_image_serves_requests_and_reaches_its_database() {
     let deploy = cluster.ctl(&["deploy", &path, "--image", &reference]);
     deploy.expect(0).saying("pulling").saying("uploading 0 of");
     assert_ne!(visit(&cluster, "it's $me registry"), "it's $me registry 1\n");
+
+    let deploy_static = |dir: &str| {
+        let section = format!("[static]\ndir = '{dir}'\nimmutable = true");
+        write_file(&folder, "rung.toml", &format!("{MANIFEST}{section}"));
+        cluster.ctl(&["deploy", &path, "--image", &reference])
+    };
+    deploy_static("/none").expect(2).saying("the image has no directory /none");
+    // The second release lacks the file.
+    for dir in ["/usr/share/shop", "/srv"] {
+        deploy_static(dir).expect(0);
+        let response = http::get(cluster.http("n1"), "shop.test", "/static/chunk.js").unwrap();
+        assert!(response.text() == "chunk" && response.head.contains("immutable"), "{response:?}");
+    }
 }
 
 // test: slice, containers

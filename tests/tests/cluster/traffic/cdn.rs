@@ -13,6 +13,7 @@ use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, http, run};
 
 mod sites;
+mod without_cdn;
 
 /// A purge reaches every edge within this, the time of `ctl` included, on a busy machine.
 const PURGED: Duration = Duration::from_secs(10);
