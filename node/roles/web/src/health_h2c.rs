@@ -160,7 +160,7 @@ mod tests {
             let head = "name = 'a'\ndomain = 'a.test'\n[web]\ncommand = 'a'\nprotocol = 'h2c'";
             let manifest = rung_bundle::parse_manifest(&format!("{head}\n{keys}")).unwrap();
             let mut check = HealthCheck::new(Rules::Strict);
-            let checked = check.run(listener.local_addr().unwrap(), &manifest);
+            let checked = check.run(listener.local_addr().unwrap(), &manifest, None, false);
             let (result, ()) = tokio::join!(checked, serve(&listener));
             assert!(format!("{result:?}").contains(expected), "{keys}: {result:?}");
         }
