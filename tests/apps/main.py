@@ -52,7 +52,7 @@ LIMITS = (
     # docs/reference/shared-directories.md: uploads are served with protective headers.
     r"php: .*, first download, .*: alone '\(absent\)', on Rung '(no-cache|nosniff|sandbox)'",
     # Rung chooses the charset parameter of the files that it serves.
-    r"(php|rails): .*, asset 1, content-type: alone '(text/\w+)(;charset=utf-8)?', on Rung '\2(;charset=utf-8)?'",
+    r"(php|rails|sveltekit): .*, asset \d+, content-type: alone '(text/\w+)(;charset=utf-8)?', on Rung '\2(;charset=utf-8)?'",
 )
 
 

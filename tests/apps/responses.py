@@ -4,6 +4,8 @@ import contextlib
 import gzip
 import http.client
 import re
+import time
+from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 
 from catalog import DOMAIN, PORT
@@ -54,6 +56,9 @@ def header_values(name, lines):
         return [re.sub(r"(?i)(^[^=]+|expires)=[^;]+", r"\1=*", it) for it in own]
     if name in ("cache-control", "vary"):
         return {it.strip() for it in ",".join(lines).lower().split(",")} - {"accept-encoding"}
+    if name == "expires":
+        seconds = [max(0, parsedate_to_datetime(it).timestamp() - time.time()) for it in lines]
+        return [f"in about {round(it / 600) * 10} minutes" for it in seconds]
     if name == "content-type":
         # RFC 9239 makes these two types equivalent.
         return [re.sub('[" ]', "", it.lower()).replace("application/javascript", "text/javascript") for it in lines]
