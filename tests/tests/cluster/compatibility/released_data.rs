@@ -108,6 +108,12 @@ fn data_of_836f876_opens() {
     check_with_volume("836f876");
 }
 
+// test: ci
+#[test]
+fn data_of_a49e54a_opens() {
+    check_with_volume("a49e54a");
+}
+
 fn check_with_volume(release: &str) {
     if cannot_open_postgres() {
         return;

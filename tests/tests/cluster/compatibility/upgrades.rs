@@ -29,7 +29,8 @@ pub const SECOND: &str = "a995d0c";
 const THIRD: &str = "d8a6cfd";
 const FOURTH: &str = "80ff9a4";
 const FIFTH: &str = "57c453e";
-const LATEST: &str = "836f876";
+const SIXTH: &str = "836f876";
+const LATEST: &str = "a49e54a";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -58,7 +59,7 @@ pub fn programs(released: &Path, to: &Path) {
 #[test]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, THIRD, FOURTH, FIFTH, LATEST].into_iter().for_each(open_data_of);
+    [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, LATEST].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
