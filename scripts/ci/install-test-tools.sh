@@ -105,6 +105,8 @@ install_tools() {
     install_extensions
     # For the dashboard. Chromium's recommended packages are a desktop's.
     [ -x /usr/bin/chromium ] || install_packages --no-install-recommends chromium fonts-dejavu-core
+    # For tests/apps.
+    have chromium-headless-shell || install_packages --no-install-recommends chromium-headless-shell
 }
 
 # Clients and an application that are not Debian's, once for each version asked for.

@@ -45,11 +45,7 @@ pub fn binaries() -> PathBuf {
     };
     for name in ["rungd", "ctl", "hello"] {
         let there = built.join(name).exists();
-        assert!(
-            there,
-            "{name} is not in {}: run `cargo build`",
-            built.display()
-        );
+        assert!(there, "{name} is not in {}: run `cargo build`", built.display());
     }
     built
 }
