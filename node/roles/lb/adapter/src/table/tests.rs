@@ -57,6 +57,7 @@ fn state() -> State {
         cron: Default::default(),
         maintenance: false,
         blocked: Default::default(),
+        page: None,
         paused: false,
         restoring: false,
     };
