@@ -191,13 +191,13 @@ def run_all(
 ) -> list[Run]:
     """Runs all of `waiting`, and then those of `optional` that can start within `SLICE_SECONDS`."""
     running = [Run(background)] if background else []
-    deadline = math.inf
+    deadline = budget = math.inf
     meter = CpuMeter(running[0].process.pid if running else None)
     finished: list[Run] = []
     try:
         while waiting or optional or running:
             if optional and not waiting:
-                waiting, optional, deadline = optional, [], time.monotonic() + SLICE_SECONDS
+                waiting, optional, budget = optional, [], SLICE_SECONDS
             if time.monotonic() > deadline:
                 waiting = []
             count = sum(run.job is not background for run in running)
@@ -210,6 +210,8 @@ def run_all(
                 spare_cpus = (MAX_CPU_SHARE - share) * len(CPUS)
                 room = min(int(spare_cpus / 2) + 1, MAX_JOBS - count) if spare_cpus > 0 else 0
                 room = max(room, 1 - count)
+            if room > 0:
+                deadline = min(deadline, time.monotonic() + budget)
             running += [Run(job) for job in waiting[:room]]
             del waiting[:room]
             time.sleep(SAMPLE_SECONDS)
