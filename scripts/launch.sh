@@ -36,7 +36,7 @@ wait_for() {
 build() {
     [ -n "${RUNG_BIN:-}" ] && return
     command -v cargo >/dev/null || die "cargo is not installed; install Rust from your distribution or rustup"
-    local minutes=40
+    local minutes=35
     [ "$profile" != demo ] || minutes=12
     say "building (the first build compiles over 500 crates: about $minutes minutes on two cores) ..."
     # Cargo reports each crate on standard error, with a progress bar on a terminal.
