@@ -105,6 +105,7 @@ fn stock_server(config: &Config, command: &str, settings: &str) -> Option<Static
         .into_iter()
         .find(|it| config.detected.contains(&it.0) && contains(it.1, command))?;
     let mut files = StaticFiles::assets(&join(root, dir), &format!("/{dir}")).all_immutable();
+    files.omits_charset = name == "SvelteKit";
     if name == "Nuxt" {
         // Open tabs poll this file to learn of a new release.
         files.immutable.push("!latest.json".into());
@@ -167,6 +168,7 @@ fn rails(project: &Project, mut files: StaticFiles) -> StaticFiles {
     let value = |name: &str| find(&format!(r"(?i)`{name}` *(?:=>|:) *`([\w ,=*:/.-]+)`"), &headers);
     // The digests of Propshaft and Sprockets.
     files.immutable = [8, 32, 40, 64].map(|digits| format!("*-[0-9a-f]{{{digits}}}.*")).into();
+    files.omits_charset = true;
     files.cache_all(value(CACHE_CONTROL).unwrap_or_default());
     files.headers.extend(value(ALLOW_ORIGIN).map(|it| (ALLOW_ORIGIN, it.into())));
     let is_custom =

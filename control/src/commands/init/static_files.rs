@@ -17,6 +17,7 @@ pub struct StaticFiles {
     pub immutable: Vec<String>,
     pub headers: BTreeMap<&'static str, String>,
     pub immutable_headers: BTreeMap<&'static str, String>,
+    pub omits_charset: bool,
     /// Why the section is commented out.
     pub doubt: Option<&'static str>,
 }
@@ -66,6 +67,7 @@ impl StaticFiles {
             ("path", Some(Value::from(self.path.as_str()))),
             ("fallback", self.fallback.as_deref().map(Value::from)),
             ("immutable", immutable),
+            ("charset", self.omits_charset.then(|| Value::from(false))),
             ("headers", table(&self.headers)),
             (
                 "immutable_headers",

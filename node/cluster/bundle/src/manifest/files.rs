@@ -40,6 +40,7 @@ pub(super) struct RawFiles {
     immutable: Option<Spanned<rules::RawImmutable>>,
     headers: Option<rules::RawHeaders>,
     immutable_headers: Option<rules::RawHeaders>,
+    charset: Option<bool>,
 }
 
 impl Files {
@@ -208,6 +209,7 @@ mod tests {
         for keys in ["immutable = false", "immutable = ['a/']", "headers = {}", "headers.A = 'b'"] {
             assert_eq!(parse(keys).unwrap().format(), 21, "{keys}");
         }
+        assert_eq!(parse("charset = true").unwrap().format(), 21);
         for bad in [
             "immutable = 'a'",
             "immutable = ['../a']",

@@ -1,5 +1,7 @@
 //! The `Content-Type` of a file.
 
+pub const CHARSET: &str = "; charset=utf-8";
+
 /// Types that `mime_guess` lacks, or has in a form that browsers and players reject.
 const BY_EXTENSION: [(&str, &str); 22] = [
     ("avif", "image/avif"),
@@ -39,7 +41,7 @@ pub fn essence(name: &str) -> &'static str {
 
 pub fn content_type(name: &str) -> String {
     match essence(name) {
-        text if text.starts_with("text/") => format!("{text}; charset=utf-8"),
+        text if text.starts_with("text/") => format!("{text}{CHARSET}"),
         other => other.to_owned(),
     }
 }

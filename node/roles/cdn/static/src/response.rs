@@ -46,6 +46,13 @@ impl Response {
         self.head.splice(end..end, lines.bytes());
     }
 
+    pub(crate) fn remove_charset(&mut self) {
+        let charset = crate::media_type::CHARSET.as_bytes();
+        if let Some(start) = self.head.windows(charset.len()).position(|it| it == charset) {
+            self.head.drain(start..start + charset.len());
+        }
+    }
+
     /// An empty value removes the header. A response without it, such as a 416, stays so.
     pub(crate) fn replace_cache_control(&mut self, value: &str) {
         let name = b"\r\ncache-control: ";

@@ -17,6 +17,7 @@ pub struct Rules {
     immutable: Option<Selection>,
     pub(crate) headers: Headers,
     pub(crate) immutable_headers: Headers,
+    pub(crate) omits_charset: bool,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +38,7 @@ impl Rules {
             immutable: rules.immutable.as_ref().map(|it| Selection::new(it).unwrap_or_default()),
             headers: Headers::new(rules.headers.clone()),
             immutable_headers: Headers::new(immutable_headers),
+            omits_charset: rules.omits_charset,
         }
     }
 

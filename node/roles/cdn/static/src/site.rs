@@ -246,6 +246,9 @@ impl<R: Release> Mount<R> {
             request.head_only,
             is_immutable || purpose == Purpose::Versioned,
         );
+        if rules.omits_charset {
+            response.remove_charset();
+        }
         response.add_headers(&headers.lines);
         if let (Purpose::Plain | Purpose::Fallback, Some(value)) = (purpose, &headers.cache_control)
         {

@@ -410,3 +410,12 @@ fn an_empty_value_omits_a_header() {
     let reply = get(&site, "/a.js", &[]);
     assert_eq!([reply.header("a"), reply.header("cache-control")], [None, None]);
 }
+
+#[test]
+fn the_charset_can_be_omitted() {
+    for (charset, expected) in [(true, "text/css; charset=utf-8"), (false, "text/css")] {
+        let files = declared(&format!("charset = {charset}"), &[("a.css", "a")]);
+        let site = Site { current: Some(files), ..site("", &[]) };
+        assert_eq!(get(&site, "/a.css", &[]).header("content-type"), Some(expected));
+    }
+}

@@ -24,6 +24,7 @@ pub struct FileRules {
     pub immutable: Option<Vec<String>>,
     pub headers: BTreeMap<String, String>,
     pub immutable_headers: BTreeMap<String, String>,
+    pub omits_charset: bool,
 }
 
 #[derive(Deserialize)]
@@ -50,13 +51,14 @@ pub(super) fn rules(
         let message = "[static] immutable_headers needs `immutable`".to_owned();
         return Err(ManifestError { line: None, message });
     }
-    if immutable.is_none() && raw.headers.is_none() {
+    if immutable.is_none() && raw.headers.is_none() && raw.charset.is_none() {
         return Ok(None);
     }
     Ok(Some(FileRules {
         immutable,
         headers: headers(reader, raw.headers.as_ref())?,
         immutable_headers: headers(reader, raw.immutable_headers.as_ref())?,
+        omits_charset: raw.charset == Some(false),
     }))
 }
 
