@@ -9,6 +9,8 @@ const PACKAGES: &str = "socket.io engine.io sockjs @nestjs/platform-socket.io @f
     memorystore session-file-store";
 /// Without a `store`, these keep sessions in memory.
 const SESSIONS: [&str; 2] = ["express-session", "@fastify/session"];
+/// Its dot keeps it from being served. An image's own server does not use it.
+pub const PHP_SESSIONS: &str = ".sessions";
 
 pub fn detect(project: &Project, config: &mut Config) {
     let Some(web) = &config.web else { return };
@@ -23,7 +25,11 @@ pub fn detect(project: &Project, config: &mut Config) {
     let in_memory = SESSIONS.into_iter().filter(|_| !has_store);
     config.sticky =
         PACKAGES.split(' ').chain(in_memory).find(uses).or(has_php_files.then_some("PHP"));
-    if let Some(name) = config.sticky {
+    if has_php_files && matches!(web, Web::DocumentRoot(_)) {
+        let dirs = if config.volume.is_empty() { &mut config.uploads } else { &mut config.volume };
+        dirs.insert(PHP_SESSIONS.into());
+        config.set("PHP_SESSION_DIR", PHP_SESSIONS);
+    } else if let Some(name) = config.sticky {
         config.note(format!(
             "{name} keeps sessions in one instance, so [web] sticky binds each browser to one with a cookie.\n\
              Instances do not share that state, and a deploy or a restart discards it."

@@ -42,12 +42,15 @@ pub(crate) async fn respond_with_upload(
     path: PathBuf,
     method: Method,
     headers: HeaderMap,
+    is_sandboxed: bool,
 ) -> Response {
     let opened = spawn_blocking(move || respond(&path, &method, &headers)).await;
     let mut response = opened.unwrap_or_else(|_| plain(StatusCode::INTERNAL_SERVER_ERROR));
-    set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-    set(&mut response, header::CONTENT_SECURITY_POLICY, "sandbox");
-    set(&mut response, header::CACHE_CONTROL, "no-cache");
+    if is_sandboxed {
+        set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+        set(&mut response, header::CONTENT_SECURITY_POLICY, "sandbox");
+        set(&mut response, header::CACHE_CONTROL, "no-cache");
+    }
     if !response.status().is_success() {
         return response;
     }

@@ -80,6 +80,7 @@ impl Fpm {
         })?;
         let upload_limit = variable(env, "PHP_UPLOAD_LIMIT", "64M", "a size such as 512M", size)?;
         let dir = private_dir(env).map_err(cannot("create a folder for php-fpm in TMPDIR"))?;
+        create_session_dir(dir.path(), env)?;
         let mut command = bound_to_parent(Command::new(program));
         command.env_clear().envs(env);
         if program.ends_with(CGI) {
@@ -154,6 +155,21 @@ fn private_dir(env: &Env) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix("php-").permissions(private).tempdir_in(parent)
 }
 
+/// Links to the app's own directory, because php.ini syntax cannot hold every path.
+fn create_session_dir(dir: &Path, env: &Env) -> Result<(), Error> {
+    let own = variable(env, "PHP_SESSION_DIR", "", "a directory in [files] dirs", |name| {
+        let path = fs::canonicalize(name).ok().filter(|path| path.is_dir());
+        (path.is_some() || name.is_empty()).then_some(path)
+    });
+    let sessions = dir.join("sessions");
+    // An app may use a variable of this name for a purpose of its own.
+    match own.inspect_err(|error| eprintln!("rung: sessions will not survive a restart: {error}")) {
+        Ok(Some(path)) => std::os::unix::fs::symlink(path, sessions),
+        _ => fs::create_dir(sessions),
+    }
+    .map_err(cannot("create the directory for PHP's sessions"))
+}
+
 /// Makes a program stop when this process dies, as it does with a killed node.
 #[allow(unsafe_code)]
 fn bound_to_parent(mut command: Command) -> Command {
@@ -206,7 +222,7 @@ php_value[display_errors] = 0
 php_value[log_errors] = 1
 php_value[upload_max_filesize] = {upload_limit}
 php_value[post_max_size] = {upload_limit}
-php_value[session.save_path] = "{dir}"
+php_value[session.save_path] = "{dir}/sessions"
 php_value[session.gc_probability] = 1
 "#
     )

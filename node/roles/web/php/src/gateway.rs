@@ -42,6 +42,7 @@ pub(crate) struct Peers {
 
 pub(crate) struct Gateway {
     pub site: Arc<Site>,
+    pub sandboxes_uploads: bool,
     socket: PathBuf,
     spool_dir: PathBuf,
     upload_limit: u64,
@@ -64,9 +65,15 @@ enum RequestBody {
 }
 
 impl Gateway {
-    pub fn new(site: Site, fpm: &Fpm) -> Gateway {
+    pub fn new(site: Site, fpm: &Fpm, sandboxes_uploads: bool) -> Gateway {
         let (socket, spool_dir) = (fpm.socket.clone(), fpm.dir.path().to_owned());
-        Gateway { site: Arc::new(site), socket, spool_dir, upload_limit: fpm.upload_limit }
+        Gateway {
+            site: Arc::new(site),
+            sandboxes_uploads,
+            socket,
+            spool_dir,
+            upload_limit: fpm.upload_limit,
+        }
     }
 
     pub async fn run(&self, script: &Script, peers: Peers, request: Request<Incoming>) -> Response {

@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 use crate::fpm::Fpm;
 use crate::gateway::{Gateway, Peers};
 use crate::route::{Route, Site};
-use crate::{Env, Error, cannot, files, htaccess};
+use crate::{Env, Error, cannot, files, htaccess, variable};
 
 const MAX_CONNECTIONS: usize = 4096;
 /// Above the load balancer's limit, because it adds some.
@@ -47,8 +47,10 @@ pub(crate) async fn run(
     env: &Env,
 ) -> Result<(), Error> {
     let mut terminate = signal(SignalKind::terminate()).map_err(cannot("handle SIGTERM"))?;
+    let sandboxes_uploads =
+        variable(env, "PHP_SANDBOX_UPLOADS", "true", "true or false", |it| it.parse().ok())?;
     let mut fpm = Fpm::start(program, env).await?;
-    let gateway = Arc::new(Gateway::new(site, &fpm));
+    let gateway = Arc::new(Gateway::new(site, &fpm, sandboxes_uploads));
     let (stop, stopping) = watch::channel(());
     let mut connections = JoinSet::new();
     let result = tokio::select! {
@@ -141,8 +143,8 @@ async fn respond(gateway: &Gateway, peers: Peers, request: Request<Incoming>) ->
         Ok(Route::Script(script)) => gateway.run(&script, peers, request).await,
         Ok(Route::File(path)) => files::respond(&path, request.method(), request.headers()),
         Ok(Route::Upload(path)) => {
-            files::respond_with_upload(path, request.method().clone(), request.headers().clone())
-                .await
+            let (method, headers) = (request.method().clone(), request.headers().clone());
+            files::respond_with_upload(path, method, headers, gateway.sandboxes_uploads).await
         }
         Ok(Route::AddSlash) => {
             // Browsers would read `//name/` as another host.
