@@ -1,5 +1,7 @@
 """The apps in `sources`: how each runs alone, and what a visitor can do with it."""
 
+import shlex
+from pathlib import Path
 from typing import NamedTuple
 
 DOMAIN, PORT = "seeds.test", 8080
@@ -52,8 +54,8 @@ APPS = [
         random=r'(?<=\\"b\\":\\")[\w-]+|<!--[\w-]{21}-->|[0-9a-f]{32,42}|(?<=chunks/)[\w.~-]+',
     ),
     App(
-        "php", "php -d session.save_path=$HOME -S $HOST:$PORT -t public", "login upload",
-        uploads="public/uploads", is_stateful=True, debian_packages=("php-fpm",),
+        "php", shlex.quote(str(Path(__file__).resolve().with_name("nginx-php.sh"))), "login upload",
+        uploads="public/uploads", is_stateful=True, debian_packages=("nginx", "php-fpm"),
     ),
     App(
         "rails", "bin/rails server --binding $HOST --port $PORT --pid $HOME/pid", "login guarded_file", "chunk form",

@@ -28,7 +28,6 @@ import contextlib
 import itertools
 import lzma
 import os
-import re
 import sys
 import tempfile
 import time
@@ -45,15 +44,6 @@ from visits import Visitors, browser
 
 FIRST = "first deploy"
 NEW_RELEASE = ("deploy", "rollback")
-# Differences that Rung still has. They are printed, but do not fail. Each matches "APP: STAGE, CHECK, FIELD: VALUES".
-LIMITS = (
-    # docs/how-to/deploy-php.md: session files are lost when an instance restarts.
-    r"php: (deploy|variable|crash|rollback|upgrade), returning member, .*",
-    # docs/reference/shared-directories.md: uploads are served with protective headers.
-    r"php: .*, first download, .*: alone '\(absent\)', on Rung '(no-cache|nosniff|sandbox)'",
-    # Rung chooses the charset parameter of the files that it serves.
-    r"(php|rails|sveltekit): .*, asset \d+, content-type: alone '(text/\w+)(;charset=utf-8)?', on Rung '\2(;charset=utf-8)?'",
-)
 
 
 def scenario(host, visitors):
@@ -127,10 +117,6 @@ def differences(expected, found):
     }
 
 
-def is_known(app, key, values):
-    return any(re.fullmatch(it, f"{app.name}: {', '.join(key)}: {values}") for it in LIMITS)
-
-
 def report(title, found):
     stages = collections.defaultdict(list)
     for stage, check, field in found:
@@ -178,8 +164,6 @@ def passes(app, earlier_binaries):
                 found = regressions(host, visitors, expected)
             else:
                 found = differences(expected, scenario(host, visitors))
-            known = [key for key, values in found.items() if is_known(app, key, values)]
-            report("known limit", {key: found.pop(key) for key in known})
             report("DIFFERENT", found)
             has_passed = not found
         finally:
