@@ -141,6 +141,9 @@ pub struct RestoreReport {
     pub done: RestoreDone,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<String>,
+    /// Where clients may see or change more than in the source of the dump.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ impl Redactor {
             let (separator, app_position) = match finding.check.as_str() {
                 "cron" => (" in its last run: ", 5),
                 "processes" => (": ", 4),
-                "sessions" | "statements" => (": ", 3),
+                "sessions" | "statements" | "policies" => (": ", 3),
                 "limits" if finding.message.starts_with("instance ") => ("; ", 3),
                 _ => continue,
             };

@@ -145,7 +145,7 @@ async fn restore_here(
         return Box::pin(postgres::restore(&role.postgres, database, path)).await;
     }
     let done = Box::pin(rung_storage::restore(&role.storage, database, path)).await?;
-    Ok(RestoreReport { done, skipped: Vec::new() })
+    Ok(RestoreReport { done, skipped: Vec::new(), warnings: Vec::new() })
 }
 
 /// The node with the primary of the first shard, if a request can be forwarded to it.

@@ -14,6 +14,7 @@ pub mod mistakes;
 pub mod place;
 pub mod probe;
 pub mod process;
+pub mod roles;
 pub mod running;
 pub mod schema_version;
 pub mod sessions;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rung_api::{BackupDone, RestoreDone, RestoreReport};
 use rung_host::Host;
+use rung_postgres::Loaded;
 use rung_proto::{Code, Failure};
 use rung_system::durable;
 
@@ -55,7 +56,8 @@ fn position(member: &Member) -> String {
 }
 
 pub(crate) fn restored(member: &Member, skipped: Vec<String>) -> RestoreReport {
-    RestoreReport { done: RestoreDone { position: position(member), from_archive: None }, skipped }
+    let done = RestoreDone { position: position(member), from_archive: None };
+    RestoreReport { done, skipped, warnings: Vec::new() }
 }
 
 /// Writes a backup to `path`, by default into the node's directory of backups.
@@ -133,21 +135,28 @@ pub async fn restore(
             .next("restore it into a new database, or use `ctl backup restore`"));
     }
     let member = local_primary(replicas, database)?;
-    let (host, database) = (replicas.host.clone(), database.to_owned());
+    let (replicas, database) = (replicas.clone(), database.to_owned());
     on_own_thread(async move {
         let backup = File::open(&path).map_err(|error| {
             Failure::new(Code::Usage, format!("{} is not a usable backup", path.display()))
                 .because(error)
         })?;
-        let script = scratch_file(&host, NOT_RESTORED)?;
+        let script = scratch_file(&replicas.host, NOT_RESTORED)?;
         let result = rung_postgres::restore(&member.home, &database, backup, &script).await;
-        let skipped = result.map_err(|error| {
+        let Loaded { skipped, mut warnings } = result.map_err(|error| {
             Failure::new(Code::Precondition, NOT_RESTORED)
                 .because(error)
                 .next("the database is unchanged; correct the cause, then try again")
         })?;
-        tracing::warn!(role = "db", database, ?skipped, "restored a database from a backup");
-        Ok(restored(&member, skipped))
+        warnings.extend(crate::roles::bypass_warning(&replicas, &database).await);
+        tracing::warn!(
+            role = "db",
+            database,
+            ?skipped,
+            ?warnings,
+            "restored a database from a backup"
+        );
+        Ok(RestoreReport { warnings, ..restored(&member, skipped) })
     })
     .await
 }

@@ -22,6 +22,7 @@ mod placement;
 mod recover;
 mod replica;
 mod restore;
+pub mod roles;
 mod scratch;
 pub mod settings;
 mod state_machine;

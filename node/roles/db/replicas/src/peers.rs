@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use crate::member::Member;
 use crate::state_machine::was_applied;
-use crate::{Replicas, statements};
+use crate::{Replicas, roles, statements};
 
 /// The length of the lease, plus one round trip. A failover after silence takes at least 1 s.
 const LEASE: Duration = Duration::from_millis(800);
@@ -47,6 +47,10 @@ struct Response(Result<Answer, RemoteError>);
 pub async fn serve(replicas: Replicas, call: IncomingCall) -> Result<Bytes, CallRefusal> {
     if let Ok(statements::Request { statements: limit }) = encoding::decode(&call.body) {
         return Ok(Bytes::from(encoding::encode(&statements::here(&replicas, limit).await)));
+    }
+    if let Ok(roles::Request { roles_of }) = encoding::decode(&call.body) {
+        let report = Box::pin(roles::here(&replicas, &roles_of)).await;
+        return Ok(Bytes::from(encoding::encode(&report)));
     }
     if let Ok(request) = encoding::decode(&call.body) {
         return Ok(Bytes::from(encoding::encode(&crate::cuts::serve(&replicas, request).await)));

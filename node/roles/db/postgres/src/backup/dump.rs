@@ -2,6 +2,7 @@
 
 mod column_options;
 mod defaults;
+mod mentions;
 mod properties;
 mod script;
 
@@ -49,6 +50,14 @@ pub(super) const UNHINDERED: &str = "-c statement_timeout=0 -c lock_timeout=0 -c
     -c default_transaction_read_only=off -c idle_in_transaction_session_timeout=0 \
     -c client_min_messages=warning -c default_transaction_isolation=read\\ committed";
 
+/// How a loaded database differs from the source of its dump.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    pub skipped: Vec<String>,
+    /// Differences in what clients may see or change.
+    pub warnings: Vec<String>,
+}
+
 /// Where the primary of a copy's database is reached from here.
 fn primary(home: &Home, leads: bool) -> PathBuf {
     if leads { home.run() } else { home.link() }
@@ -91,7 +100,7 @@ pub async fn dump(home: &Home, leads: bool, database: &str, to: File) -> Result<
 }
 
 /// Puts a backup in the place of what a database holds, whole or not at all. `script` is an
-/// empty file to work with. The copy must be the primary. Returns what was skipped.
+/// empty file to work with. The copy must be the primary.
 ///
 /// # Errors
 /// When the backup is none, or a program fails.
@@ -100,7 +109,7 @@ pub async fn restore(
     database: &str,
     backup: File,
     script: &File,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Loaded, Problem> {
     restore_with(home, database, backup, script, "").await
 }
 
@@ -111,7 +120,7 @@ pub(crate) async fn restore_with(
     backup: File,
     mut script: &File,
     epilogue: &str,
-) -> Result<Vec<String>, Problem> {
+) -> Result<Loaded, Problem> {
     let skipped = Arc::new(Mutex::new(script::write(home, database, &backup, script).await?));
     script.write_all(epilogue.as_bytes()).map_err(|error| Problem::because("a file", error))?;
     let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
@@ -128,7 +137,7 @@ pub(crate) async fn restore_with(
         _ => problem,
     });
     match replaced {
-        Ok(()) => Ok(notes),
+        Ok(()) => Ok(Loaded { skipped: notes, warnings: seen.warnings }),
         Err(problem) if notes.is_empty() => Err(problem),
         // A missing type or function is usually the result of a skipped extension.
         Err(problem) => Err(Problem::new(format!("{problem}; skipped {}", notes.join("; ")))),

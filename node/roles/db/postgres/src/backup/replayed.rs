@@ -147,7 +147,9 @@ impl Replayed {
         let settings = self.admin.session_defaults(database, database).await?;
         self.server.end(Signal::QUIT).await;
         self.home.remove().map_err(failed)?;
-        restore_with(live, database, dump, &script, &settings).await
+        let loaded = restore_with(live, database, dump, &script, &settings).await?;
+        let warnings = loaded.warnings.iter().map(|it| format!("a restriction: {it}"));
+        Ok(warnings.chain(loaded.skipped).collect())
     }
 }
 

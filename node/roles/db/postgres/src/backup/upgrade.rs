@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rung_proto::NodeId;
 
 use crate::Problem;
-use crate::backup::dump::{program, restore_with};
+use crate::backup::dump::{Loaded, program, restore_with};
 use crate::failover::gate::Gate;
 use crate::server::cluster::Cluster;
 use crate::server::home::Home;
@@ -171,8 +171,13 @@ impl Transfer<'_> {
     async fn load(self, epilogue: &str) -> Result<(), UpgradeError> {
         let [dump, script] = self.files;
         match restore_with(self.target, self.database, dump, &script, epilogue).await {
-            Ok(skipped) if skipped.is_empty() => Ok(()),
-            Ok(skipped) => Err(UpgradeError::Rejected(Problem::because(
+            Ok(Loaded { skipped, warnings }) if skipped.is_empty() => {
+                for warning in warnings {
+                    tracing::warn!(role = "db", database = self.database, "{warning}");
+                }
+                Ok(())
+            }
+            Ok(Loaded { skipped, .. }) => Err(UpgradeError::Rejected(Problem::because(
                 "the restore skipped",
                 skipped.join("; "),
             ))),

@@ -51,7 +51,8 @@ async fn restore_foreign(lab: &Lab, schema: &str) -> Result<Vec<String>, Problem
     execute(lab, "postgres", "DROP DATABASE hosted");
     execute(lab, "postgres", "DROP ROLE admin, reader");
     let script = tempfile::tempfile().unwrap();
-    restore(&lab.home(1), DATABASE, File::open(&dump).unwrap(), &script).await
+    let loaded = restore(&lab.home(1), DATABASE, File::open(&dump).unwrap(), &script).await?;
+    Ok([loaded.skipped, loaded.warnings].concat())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,6 +93,20 @@ async fn a_foreign_dump_is_restored_with_all_its_data_or_not_at_all() {
         assert_eq!(lab.ask(content).await, Ok(vec![(99, 5)]));
     }
     internal_column_options_are_dropped(&lab).await;
+    wider_rights_are_reported(&lab).await;
+}
+
+async fn wider_rights_are_reported(lab: &Lab) {
+    let schema =
+        "CREATE TABLE t AS SELECT generate_series(1, 9) AS n; ALTER TABLE t OWNER TO admin;
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY p ON t USING (n < 3); COMMENT ON POLICY p ON t IS 'few';
+        GRANT SELECT ON t TO \"my-app\"; CREATE VIEW v AS TABLE t;
+        CREATE MATERIALIZED VIEW m AS TABLE v; CREATE MATERIALIZED VIEW constant AS SELECT 1";
+    let notes = restore_foreign(lab, schema).await.unwrap().join("\n");
+    assert!(notes.contains("the roles my-app") && notes.ends_with("them: public.m"), "{notes}");
+    let counts = "SELECT count(*)::int, (SELECT count(*)::int FROM m) FROM t";
+    assert_eq!(lab.ask(counts).await, Ok(vec![(2, 9)]));
 }
 
 async fn internal_column_options_are_dropped(lab: &Lab) {

@@ -6,22 +6,26 @@
 //! still fails the whole restore.
 
 use std::fs::{self, File};
-use std::io::{self, Seek, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::mentions::Survey;
 use super::{column_options, properties};
 use crate::Problem;
 use crate::server::account::account;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
 use crate::server::process::{command, output, run};
+use crate::server::roles::summary;
 use crate::server::sql::Admin;
 
 /// Starts the lines by which the script announces its sections on standard error.
 const MARKER: &str = "rung-section ";
 const MAX_NOTES: usize = 50;
+/// The most SQL without table data that is read into memory.
+const MAX_SCHEMA_BYTES: u64 = 1 << 30;
 
 /// The parts of the script, in the order in which they run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,16 +33,19 @@ enum Section {
     Schemas,
     Extensions,
     Objects,
+    /// After materialized views, whose refresh fails under a forced policy.
+    RowSecurity,
     /// Comments on extensions, which need their owner.
     Comments,
     Privileges,
     Settings,
 }
 
-const SECTIONS: [Section; 6] = [
+const SECTIONS: [Section; 7] = [
     Section::Schemas,
     Section::Extensions,
     Section::Objects,
+    Section::RowSecurity,
     Section::Comments,
     Section::Privileges,
     Section::Settings,
@@ -46,7 +53,7 @@ const SECTIONS: [Section; 6] = [
 
 impl Section {
     fn is_required(self) -> bool {
-        matches!(self, Self::Schemas | Self::Objects)
+        matches!(self, Self::Schemas | Self::Objects | Self::RowSecurity)
     }
 }
 
@@ -76,6 +83,8 @@ fn classify(line: &str) -> Entry<'_> {
         None if is("EXTENSION ") => Section::Extensions,
         None if is("COMMENT - EXTENSION ") => Section::Comments,
         None if is("ACL ") || is("DEFAULT ACL ") => Section::Privileges,
+        None if is("ROW SECURITY ") || is("POLICY ") => Section::RowSecurity,
+        None if is("COMMENT ") && entry.contains(" POLICY ") => Section::RowSecurity,
         None => Section::Objects,
     };
     Entry::Restore(section, id)
@@ -91,6 +100,7 @@ pub fn note(line: &str) -> Option<&str> {
 pub struct Skipped {
     section: Option<Section>,
     pub notes: Vec<String>,
+    pub warnings: Vec<String>,
     /// The error that stopped the script. Its context may push it out of the end of the log.
     pub error: Option<String>,
 }
@@ -100,6 +110,11 @@ impl Skipped {
     pub fn consume(&mut self, line: &str) -> bool {
         if let Some(name) = line.strip_prefix(MARKER) {
             self.section = SECTIONS.into_iter().find(|section| format!("{section:?}") == name);
+            return true;
+        }
+        if let Some((_, warning)) = line.split_once("INFO:  rung-warning ") {
+            self.warnings.truncate(MAX_NOTES);
+            self.warnings.push(warning.to_owned());
             return true;
         }
         if let Some(note) = note(line) {
@@ -142,6 +157,16 @@ pub async fn write(
     let contents = output(list).await.map_err(|problem| explain(home, problem))?;
     let entries: Vec<Entry<'_>> = contents.iter().map(|line| classify(line)).collect();
     let mut skipped = Skipped::default();
+    let schema = with_owners(home, backup, &contents, script).await?;
+    let Survey { main_owner, roles: mut lost } = Survey::of(&schema, database);
+    lost.retain(|role| role != database || main_owner != database);
+    if !lost.is_empty() {
+        let lost = summary(&lost);
+        skipped.add(format!("the roles {lost}, with the limits of their privileges and policies"));
+        skipped.warnings.push(format!(
+            "the roles {lost} of the dump were not kept, so the app may read and change everything"
+        ));
+    }
     for entry in &entries {
         if let Entry::EventTrigger(name) = entry {
             skipped.add(format!("the event trigger {name}: it needs a superuser"));
@@ -166,11 +191,12 @@ pub async fn write(
             Section::Settings => {
                 append_properties(home, database, backup, script, &mut skipped).await?
             }
-            _ => append(home, backup, &ids, script).await?,
+            _ => append(home, backup, &ids, &["--no-owner"], script).await?,
         }
     }
     writeln!(script, "\\set ON_ERROR_STOP on\n\\set ON_ERROR_ROLLBACK off\n\\warn {MARKER}none")
         .map_err(file_error)?;
+    script.write_all(include_bytes!("refreshed_views.sql")).map_err(file_error)?;
     let script = script.try_clone().map_err(file_error)?;
     let edit = tokio::task::spawn_blocking(move || column_options::remove_internal(&script));
     edit.await.map_err(io::Error::other).flatten().map_err(file_error)?;
@@ -186,7 +212,7 @@ async fn append_properties(
     skipped: &mut Skipped,
 ) -> Result<(), Problem> {
     let mut command = pg_restore(home, backup)?;
-    command.args(["-f", "-", "--create", "--use-list", "/dev/null"]);
+    command.args(["-f", "-", "--create", "--no-owner", "--use-list", "/dev/null"]);
     let lines = output(command).await?;
     let own: String = Admin::connect(home).await?.value(properties::OWN_ORDER).await?;
     skipped
@@ -201,14 +227,55 @@ async fn append_properties(
     Ok(())
 }
 
+/// The definitions, owners and privileges in a dump.
+async fn with_owners(
+    home: &Home,
+    backup: &File,
+    contents: &[String],
+    script: &File,
+) -> Result<Vec<u8>, Problem> {
+    let ids = contents.iter().filter_map(|line| match classify(line) {
+        Entry::Restore(_, id) => Some(format!("{id};\n")),
+        _ => None,
+    });
+    let ids: String = ids.collect();
+    read(home, backup, &ids, &["--schema-only"], script).await
+}
+
+/// The SQL for the listed entries. The end of `script` is the buffer for it.
+async fn read(
+    home: &Home,
+    backup: &File,
+    ids: &str,
+    options: &[&str],
+    mut script: &File,
+) -> Result<Vec<u8>, Problem> {
+    let start = script.stream_position().map_err(file_error)?;
+    append(home, backup, ids, options, script).await?;
+    let length = script.stream_position().map_err(file_error)? - start;
+    if length > MAX_SCHEMA_BYTES {
+        return Err(Problem::new("the definitions and privileges in the dump exceed 1 GiB"));
+    }
+    let mut sql = vec![0; length as usize];
+    script.read_exact_at(&mut sql, start).map_err(file_error)?;
+    script.set_len(start).and_then(|()| script.seek(SeekFrom::Start(start))).map_err(file_error)?;
+    Ok(sql)
+}
+
 /// Appends the SQL for the listed entries.
-async fn append(home: &Home, backup: &File, ids: &str, script: &File) -> Result<(), Problem> {
+async fn append(
+    home: &Home,
+    backup: &File,
+    ids: &str,
+    options: &[&str],
+    script: &File,
+) -> Result<(), Problem> {
     static LISTS: AtomicU64 = AtomicU64::new(0);
     let name = format!("restore-{}.list", LISTS.fetch_add(1, Ordering::Relaxed));
     let list = home.path().join(&name);
     let mut command = pg_restore(home, backup)?;
     // Without --single-transaction the script would commit in the middle, after large objects.
-    command.args(["-f", "-", "--single-transaction", "--use-list"]).arg(&list);
+    command.args(["-f", "-", "--single-transaction", "--use-list"]).arg(&list).args(options);
     command.stdout(script.try_clone().map_err(file_error)?);
     home.write(&name, ids)?;
     let written = run(command).await;
@@ -232,7 +299,7 @@ fn remove_final_commit(script: &File) -> io::Result<()> {
 fn pg_restore(home: &Home, mut backup: &File) -> Result<Command, Problem> {
     let program = version_of(home.major()?, &installed())?.program("pg_restore");
     let mut command = command(&program, account()?, home.path());
-    command.args(["--no-owner", "--no-tablespaces", "--no-security-labels"]);
+    command.args(["--no-tablespaces", "--no-security-labels"]);
     command.args(["--no-publications", "--no-subscriptions"]);
     backup.rewind().map_err(file_error)?;
     command.stdin(backup.try_clone().map_err(file_error)?);

@@ -1,0 +1,122 @@
+//! Finds the roles in the SQL of `pg_restore`. A dump does not define roles, it only names them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use crate::SUPERUSER;
+use crate::server::words::Words;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Usage {
+    OwnsTable,
+    OwnsOther,
+    /// In a policy, or as the grantee or grantor of a privilege.
+    Access,
+}
+
+#[derive(Debug)]
+pub struct Mention {
+    pub role: String,
+    pub usage: Usage,
+}
+
+/// The roles that a script names, in order. `pg_dump` writes keywords in upper case and quotes
+/// every name that has such letters, so the two cannot be confused.
+pub fn mentions(script: &[u8]) -> Vec<Mention> {
+    let (mut reader, mut found) = (Words::new(script), Vec::new());
+    while !reader.is_at_end() {
+        reader.begin();
+        let spans = top_level(&mut reader);
+        let words = Vec::from_iter(spans.iter().map(|span| &script[span.clone()]));
+        let (usage, from) = match words[..] {
+            [b"ALTER", b"TABLE", .., b"OWNER", b"TO", _] => (Usage::OwnsTable, words.len() - 1),
+            [b"ALTER", .., b"OWNER", b"TO", _] => (Usage::OwnsOther, words.len() - 1),
+            [b"GRANT" | b"REVOKE", ..]
+            | [b"CREATE", b"POLICY", ..]
+            | [b"ALTER", b"DEFAULT", b"PRIVILEGES", ..]
+            | [b"SET", b"SESSION", b"AUTHORIZATION", _] => (Usage::Access, 1),
+            _ => continue,
+        };
+        for at in from..words.len() {
+            if matches!(words[at - 1], b"TO" | b"FROM" | b"ROLE" | b"AUTHORIZATION" | b",")
+                && let Some(role) = identifier(words[at])
+            {
+                found.push(Mention { role, usage });
+            }
+        }
+    }
+    found
+}
+
+/// The words of a statement that are outside parentheses.
+fn top_level(reader: &mut Words<'_>) -> Vec<Range<usize>> {
+    let (mut spans, mut depth) = (Vec::new(), 0_usize);
+    while let Some(word) = reader.next() {
+        match word {
+            b"(" => depth += 1,
+            b")" => depth = depth.saturating_sub(1),
+            _ if depth == 0 => spans.push(reader.at - word.len()..reader.at),
+            _ => {}
+        }
+    }
+    spans
+}
+
+fn identifier(word: &[u8]) -> Option<String> {
+    match word {
+        [b'"', name @ .., b'"'] => Some(String::from_utf8_lossy(name).replace("\"\"", "\"")),
+        [b'a'..=b'z' | b'_', ..] => Some(String::from_utf8_lossy(word).into_owned()),
+        _ => None,
+    }
+}
+
+/// The roles of a dump, without those that every server of Rung has.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The owner of most tables.
+    pub main_owner: String,
+    /// The main owner is included only if a privilege or a policy names it.
+    pub roles: BTreeSet<String>,
+}
+
+impl Survey {
+    pub fn of(schema: &[u8], database: &str) -> Self {
+        let mut all = mentions(schema);
+        all.retain(|it| !it.role.starts_with("pg_") && it.role != SUPERUSER);
+        let mut tables = BTreeMap::from([(database, 0)]);
+        for owner in all.iter().filter(|it| it.usage == Usage::OwnsTable) {
+            *tables.entry(&owner.role).or_default() += 1;
+        }
+        let main = tables.into_iter().max_by_key(|(role, count)| (*count, *role == database));
+        let main_owner = main.map_or(database, |(role, _)| role).to_owned();
+        all.retain(|it| it.usage == Usage::Access || it.role != main_owner);
+        Self { main_owner, roles: all.into_iter().map(|it| it.role).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::server::sql::quoted;
+
+    const FRAGMENTS: &str =
+        "(ALTER |TABLE |OWNER |TO |GRANT |CREATE POLICY |[a\"'$();,\\\\é\n]|--|/\\*|E'){0,24}";
+
+    proptest! {
+        #[test]
+        fn only_roles_are_found(role in FRAGMENTS, other in FRAGMENTS) {
+            let (name, object, text) = (quoted(&role, '"'), quoted(&other, '"'), quoted(&other, '\''));
+            let script = format!(
+                "COMMENT ON TABLE {object} IS {text}; ALTER FUNCTION {object}(a, b) OWNER TO {name};
+                 GRANT SELECT(a, b),INSERT ON TABLE {object} TO {name} WITH GRANT OPTION;
+                 ALTER DEFAULT PRIVILEGES FOR ROLE {name} IN SCHEMA s REVOKE ALL ON TYPES FROM PUBLIC;
+                 CREATE POLICY p ON {object} TO {name}, web USING ((SELECT {text}, a FROM t));"
+            );
+            let found = Vec::from_iter(mentions(script.as_bytes()).into_iter().map(|it| it.role));
+            prop_assert_eq!(found, [&*role, &role, &role, &role, "web"]);
+            Survey::of(other.as_bytes(), "shop");
+        }
+    }
+}

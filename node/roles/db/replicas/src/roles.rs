@@ -1,0 +1,85 @@
+//! The roles of a database as its primary has them, and the policies that its app bypasses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use rung_api::{Finding, Severity};
+use rung_control_plane::queries::databases::postgres::upgrade::group;
+use rung_host::cluster::protocol::service;
+use rung_host::finding;
+use rung_postgres::roles;
+use rung_proto::{Failure, encoding};
+use rung_transport::Lane;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::backup::{failed, local_replica};
+use crate::{Replicas, databases};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A request to the primary's node. An older node rejects it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub roles_of: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The tables whose policies do not apply to the app.
+    bypassed: Vec<String>,
+}
+
+fn unreadable(why: impl std::fmt::Display) -> Failure {
+    failed("the roles of the database cannot be read", why)
+}
+
+pub(crate) async fn here(replicas: &Replicas, database: &str) -> Result<Report, Failure> {
+    let home = local_replica(replicas, database)?.home;
+    let bypassed = roles::bypassed_tables(&home, database, database).await.map_err(unreadable)?;
+    Ok(Report { bypassed })
+}
+
+async fn report(replicas: &Replicas, database: &str) -> Result<Report, Failure> {
+    let host = &replicas.host;
+    let node =
+        group(database, &host.control.state()).and_then(|it| host.view().serving_primary(it));
+    let node = node.ok_or_else(|| unreadable("it has no primary"))?;
+    if node == host.id {
+        return timeout(TIMEOUT, Box::pin(here(replicas, database))).await.map_err(unreadable)?;
+    }
+    let body = Bytes::from(encoding::encode(&Request { roles_of: database.to_owned() }));
+    let response = host.mesh.call(node, Lane::Calls, service::POSTGRES, body, TIMEOUT).await;
+    encoding::decode(&response.map_err(unreadable)?).map_err(unreadable)?
+}
+
+impl Report {
+    fn finding(&self, database: &str) -> Option<Finding> {
+        let tables = Some(roles::summary(&self.bypassed)).filter(|it| !it.is_empty())?;
+        let message = format!(
+            "the app of {database} sees all rows of the tables that it owns, and bypasses their \
+             row-level security policies: {tables}"
+        );
+        let next = "run `ALTER TABLE ... FORCE ROW LEVEL SECURITY`";
+        Some(finding(Severity::Warning, "policies", message, next))
+    }
+}
+
+/// The warning for a database that this node has just loaded.
+pub async fn bypass_warning(replicas: &Replicas, database: &str) -> Option<String> {
+    match Box::pin(here(replicas, database)).await {
+        Ok(report) => report.finding(database).map(|it| format!("{}; {}", it.message, it.next)),
+        Err(_) => Some("row-level security was not checked; run `ctl doctor`".to_owned()),
+    }
+}
+
+/// The policies that apps bypass. Other checks report a primary that does not respond.
+pub async fn findings(replicas: &Replicas) -> Vec<Finding> {
+    let (state, mut checks) = (replicas.host.control.state(), Vec::new());
+    for (database, _) in databases(&state).filter(|(it, _)| !it.is_inactive()) {
+        let name = &database.name;
+        checks.push(async move { report(replicas, name).await.ok()?.finding(name) });
+    }
+    join_all(checks).await.into_iter().flatten().collect()
+}
