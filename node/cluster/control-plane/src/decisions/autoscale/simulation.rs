@@ -7,8 +7,11 @@ use rung_bundle::Instances;
 
 use super::{Decision, Load, Memory, Seen, WINDOW_MS, decide};
 
+mod comparison;
 mod crowd;
 pub mod queue;
+mod replay;
+mod traces;
 pub mod web;
 
 /// The clock of a simulation goes on by so much.
