@@ -7,6 +7,8 @@ use crate::soft::QueueStatus;
 
 /// The first cluster format with backlogs.
 pub const FORMAT: u32 = 20;
+/// The first cluster format with [`Sample::arrived`].
+pub const ARRIVALS_FORMAT: u32 = 21;
 /// Maximum number of queues, or of keys of one kind, in a backlog.
 pub const MAX_NAMES: usize = 64;
 pub const MAX_NAME_BYTES: usize = 255;
@@ -94,6 +96,9 @@ pub struct Sample {
     pub counts_delayed: bool,
     /// Whether the source itself reports `oldest_ms`.
     pub has_ages: bool,
+    /// A counter of the jobs that were added to the queues, if the store has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arrived: Option<u64>,
 }
 
 /// A worker's backlog, as the node with its store's primary reports it.

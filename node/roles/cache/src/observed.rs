@@ -1,9 +1,12 @@
 //! Keys of which somebody wants to know when they change: for WATCH, for clients that wait for
 //! an element, for clients that keep copies.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::item::Key;
+
+/// The counters of a database restart beyond this number, which drops those no longer in use.
+const MAX_COUNTED_KEYS: usize = 16_384;
 
 /// A key by itself.
 pub type OwnKey = (u8, Box<[u8]>);
@@ -38,9 +41,30 @@ pub struct Observed {
     was_cleared: bool,
     /// Every change in order, for keyspace notifications.
     journal: Option<Vec<(OwnKey, Change)>>,
+    /// The counters of [`Observed::count_added`], by database and key.
+    added: BTreeMap<u8, BTreeMap<Box<[u8]>, u64>>,
 }
 
 impl Observed {
+    /// The elements added to a collection since the first call for its key, which need not exist.
+    pub fn count_added(&mut self, key: Key) -> u64 {
+        let counters = self.added.entry(key.database).or_default();
+        if counters.len() > MAX_COUNTED_KEYS {
+            counters.clear();
+        }
+        *counters.entry(key.name.into()).or_default()
+    }
+
+    #[inline]
+    pub(crate) fn grew(&mut self, key: Key, elements: usize) {
+        if elements > 0
+            && let Some(counter) =
+                self.added.get_mut(&key.database).and_then(|it| it.get_mut(key.name))
+        {
+            *counter += elements as u64;
+        }
+    }
+
     pub fn observe_all(&mut self, is_on: bool) {
         self.observes_all = is_on;
     }

@@ -141,6 +141,7 @@ impl Database<'_> {
             };
             queue.ready = queue.ready.saturating_add(waiting);
             queue.unacked += pending;
+            sample.arrived = Some(sample.arrived.unwrap_or(0).saturating_add(self.added(key)));
         }
         let now_ms = self.now_ms as f64;
         for key in keys.scheduled.iter().flatten() {
@@ -156,6 +157,14 @@ impl Database<'_> {
         sample.counts_delayed = keys.scheduled.is_some();
         sample.queues.push(queue);
         Ok(())
+    }
+
+    /// A counter of the elements that were added to a key.
+    fn added(&mut self, key: &str) -> u64 {
+        if let Ok(Some(stream)) = self.get::<Stream>(key) {
+            return stream.log().history().entries_added;
+        }
+        self.store.observed.count_added(Key::new(self.number, key.as_bytes()))
     }
 
     fn lag_and_pending(&mut self, key: &str, group: &str) -> Result<(u64, u64), BacklogError> {

@@ -38,8 +38,9 @@ impl Store {
         let object = &mut *self.objects[number(self.segments.value(place))];
         let before = object.memory();
         let collection = C::of_mut(object).ok_or(WrongKind)?;
-        let edits = collection.edits();
+        let (edits, length) = (collection.edits(), collection.len());
         let result = change(collection);
+        self.observed.grew(key, collection.len().saturating_sub(length));
         let is_changed = collection.edits() != edits;
         let is_empty = !collection.keeps_key();
         self.object_bytes = self.object_bytes + object.memory() - before;
@@ -68,6 +69,7 @@ impl Store {
         if self.find(key).is_none() {
             let mut collection = C::default();
             let result = change(&mut collection);
+            self.observed.grew(key, collection.len());
             if collection.keeps_key() {
                 self.put_object(key, collection.into_object(), Expiry::Never);
             }

@@ -120,5 +120,6 @@ fn sample(worker: &str, row: &SimpleQueryRow) -> Result<Sample, QueryError> {
         // A delayed row counts as waiting once it is due; no worker has to move it.
         counts_delayed: true,
         has_ages: oldest.is_some(),
+        arrived: None,
     })
 }
