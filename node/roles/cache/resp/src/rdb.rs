@@ -84,7 +84,9 @@ pub fn dump(value: Value) -> Vec<u8> {
 pub fn restore(payload: &[u8], max_bytes: usize) -> Decoded<Object> {
     let (checked, sum) = payload.split_last_chunk().ok_or(DecodeError::Checksum)?;
     let (value, version) = checked.split_last_chunk().ok_or(DecodeError::Checksum)?;
-    if u16::from_le_bytes(*version) > MAX_VERSION || checksum(checked) != u64::from_le_bytes(*sum) {
+    // The encoding of a type never changes, so a newer version matters only for a newer type.
+    let is_too_new = u16::from_le_bytes(*version) > MAX_VERSION && value.first() > Some(&STREAM_3);
+    if is_too_new || checksum(checked) != u64::from_le_bytes(*sum) {
         return Err(DecodeError::Checksum);
     }
     decode(value, max_bytes)
