@@ -41,7 +41,7 @@ pub use catalog::{Catalog, CatalogStore};
 pub use progress::Reporter;
 pub use restore::{ListRanges, Recovery, RecoveryOptions};
 pub use rung_control_plane::state::StoreKind;
-pub use stores::{Coverage, StoreRestore};
+pub use stores::{Coverage, RestoredPoint, StoreRestore};
 
 /// How often a store's new data is uploaded. With the time of an upload, it bounds what a
 /// disaster can lose.

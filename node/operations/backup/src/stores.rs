@@ -16,6 +16,19 @@ pub enum Coverage {
     Sample,
 }
 
+/// The time to which a store was restored.
+pub struct RestoredPoint {
+    pub at_ms: u64,
+    /// Explains to the operator why it is earlier than requested.
+    pub note: Option<String>,
+}
+
+impl From<u64> for RestoredPoint {
+    fn from(at_ms: u64) -> Self {
+        Self { at_ms, note: None }
+    }
+}
+
 /// Restores stores of one kind. `folder` is the store's folder in the target, and times are
 /// milliseconds since 1970.
 ///
@@ -56,5 +69,5 @@ pub trait StoreRestore: Send + Sync {
         folder: Repository,
         at: Option<u64>,
         store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>>;
+    ) -> BoxFuture<'a, Result<RestoredPoint, Failure>>;
 }

@@ -8,7 +8,7 @@ pub(crate) mod sharded;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use rung_api::soft::CopyState;
 use rung_api::{BackupDone, RestoreDone};
 use rung_control_plane::State;
@@ -32,6 +32,10 @@ pub const BACKUPS: &str = "backups";
 const STEP_PAGES: i32 = 4096;
 const MAX_RETRIES: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How often the shards are read before a backup fails because they do not fit together.
+const MAX_JOINS: u32 = 10;
+/// Fewer than the exports that one node accepts at once.
+const MAX_PARALLEL_COPIES: usize = 6;
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// The first shard, which holds a whole database for as long as there are no more, and the
@@ -117,12 +121,9 @@ pub async fn back_up(
         return Err(Failure::new(Code::AlreadyExists, what).next("specify another path with --to"));
     }
     let unfinished = path.with_extension("unfinished");
-    let state = storage.host.control.state();
-    let shards: Vec<u32> =
-        state.database(database).iter().flat_map(|record| record.shards.keys()).copied().collect();
-    let written = match shards.len() {
+    let written = match shard_numbers(storage, database).len() {
         0 | 1 => copy_shard(storage, database, SHARD, &unfinished, fetch).await,
-        _ => write_shards(storage, database, shards, &unfinished, fetch).await,
+        _ => write_shards(storage, database, &unfinished, fetch).await,
     };
     let target = path.clone();
     let (token, bytes) = blocking(move || {
@@ -201,45 +202,70 @@ pub async fn export_shard(
     token.map(|it| it.to_string()).map_err(|error| failed("the backup was not written", error))
 }
 
-/// Writes the rows of all shards as one database, each shard at a moment of its own. Gives the
-/// position of the first one.
+fn shard_numbers(storage: &Storage, database: &str) -> Vec<u32> {
+    let state = storage.host.control.state();
+    state.database(database).iter().flat_map(|record| record.shards.keys()).copied().collect()
+}
+
+/// Writes the rows of all shards as one database, each shard from its own snapshot but all at one
+/// schema. Returns the position of the first one.
 async fn write_shards(
     storage: &Storage,
     database: &str,
-    mut shards: Vec<u32>,
     path: &Path,
     fetch: &dyn FetchShard,
 ) -> Result<String, Failure> {
-    // Rows that move go to the newest shard, or away from one that is given up: one of both
-    // directions misses none.
-    for _ in 0..2 {
+    let (mut attempts, mut is_reversed, mut parallel) = (0, false, 1);
+    loop {
         let dir = path.parent().unwrap_or(Path::new("/")).to_owned();
         let scratch = ScratchDir::new_in(dir).await;
         let scratch = scratch.map_err(|error| failed("the backup was not written", error))?;
-        let (mut read, mut token) = (Vec::new(), None);
-        for number in &shards {
-            let target = match *number {
-                SHARD => path.to_owned(),
-                other => scratch.path().join(format!("{other}.db")),
-            };
-            let written = copy_shard(storage, database, *number, &target, fetch).await?;
-            token = if *number == SHARD { Some(written) } else { token };
-            read.push(target);
+        let file_of = |number: u32| match number {
+            SHARD => path.to_owned(),
+            other => scratch.path().join(format!("{other}.db")),
+        };
+        let mut shards = shard_numbers(storage, database);
+        if is_reversed {
+            shards.reverse();
         }
-        let first = path.to_owned();
-        let join = move || join_shards(&first, &read).map_err(Box::new);
-        let joined = tokio::task::spawn_blocking(join).await;
-        match joined.map_err(|error| failed("the backup was not written", error))? {
-            Ok(()) => {
-                return token.ok_or_else(|| failed("there is no backup", "shard 0 is missing"));
+        let (read, mut token) = (Vec::from_iter(shards.iter().copied().map(file_of)), None);
+        for batch in shards.chunks(parallel) {
+            let mut copies = Vec::new();
+            for &number in batch {
+                let file = file_of(number);
+                copies.push(async move {
+                    (number, copy_shard(storage, database, number, &file, fetch).await)
+                });
             }
-            Err(error) if *error == JoinError::Moved => shards.reverse(),
-            Err(error) => return Err(failed("the backup was not written", error)),
+            for (number, position) in join_all(copies).await {
+                token = token.or((number == SHARD).then_some(position?));
+            }
         }
+        let (token, first) = (token.ok_or_else(|| not_found(database))?, path.to_owned());
+        let Err(error) = blocking(move || Ok(join_shards(&first, &read))).await? else {
+            return Ok(token);
+        };
+        let next = match error {
+            // Rows move to the newest shard, or away from one that is merged, so one of the two
+            // directions misses none.
+            JoinError::Moved => {
+                (is_reversed, parallel) = (!is_reversed, 1);
+                format!("try again when `ctl shard ls {database}` shows nothing to move")
+            }
+            // Simultaneous snapshots fit even between frequent migrations.
+            JoinError::Migrated => {
+                parallel = MAX_PARALLEL_COPIES;
+                format!("try again after it; `ctl shard ls {database}` shows a shard that is stuck")
+            }
+            JoinError::Sql(_) => return Err(failed("the backup was not written", error)),
+        };
+        attempts += 1;
+        if attempts == MAX_JOINS {
+            return Err(failed("the backup was not written", error).next(next));
+        }
+        tracing::info!(database, reason = %error, "retrying a backup");
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    Err(Failure::new(Code::Precondition, "the backup was not written")
-        .because(JoinError::Moved)
-        .next(format!("try again when `ctl shard ls {database}` shows nothing to move")))
 }
 
 fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {

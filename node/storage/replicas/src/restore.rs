@@ -2,6 +2,7 @@
 //! and a [`Destination`] installs its files as the first replicas of new groups.
 
 pub(crate) mod image;
+pub(crate) mod migration;
 mod replacement;
 
 use std::collections::BTreeSet;

@@ -76,7 +76,7 @@ pub struct RestoreStatus {
     /// `None` while it runs. Success is the restored point, in milliseconds since 1970.
     #[serde(default)]
     pub outcome: Option<Result<u64, Failure>>,
-    /// The progress of a move to PostgreSQL. Since format 20.
+    /// The progress of a move to PostgreSQL (since format 20), or what a restore has skipped (21).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }

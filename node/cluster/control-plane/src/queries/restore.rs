@@ -146,7 +146,11 @@ pub(crate) fn outcome(
     match (outcomes.min_by_key(|outcome| outcome.is_ok()), task) {
         (Some(Err(failure)), _) => Err(Progress::Failed(failure.clone())),
         (Some(Ok(_)), RestoreTask::Bundles(_)) => Ok(String::new()),
-        (Some(Ok(at_ms)), _) => Ok(format!("as of {}", utc(*at_ms))),
+        (Some(Ok(at_ms)), _) => {
+            let note = reports.iter().find_map(|(_, report)| report.note.as_ref());
+            let note = note.map(|it| format!("; {it}")).unwrap_or_default();
+            Ok(format!("as of {}{note}", utc(*at_ms)))
+        }
         (None, RestoreTask::Store(point))
             if !state.databases.contains_key(&point.store)
                 && volumes::restore_target(&point.store, state).is_none() =>

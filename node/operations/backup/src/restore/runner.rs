@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use tracing::Instrument;
 
 use super::{bundles, is_transient, unexpected_answer};
-use crate::Backups;
+use crate::{Backups, RestoredPoint};
 
 /// How often the executor of a waiting job is determined.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -23,6 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 const MAX_ATTEMPTS: u32 = 5;
 /// Enough for an outage of at least an hour.
 const MAX_OUTAGE_ATTEMPTS: u32 = 1200;
+/// The format from which the report of a restored store can have a note.
+const NOTE_FORMAT: u32 = 21;
 
 pub(super) fn spec(backups: &Backups) -> ChildSpec {
     let backups = backups.clone();
@@ -41,12 +43,13 @@ type JobId = (OperationId, String);
 enum Message {
     Reconcile,
     /// Without an outcome, the job is left to whichever node is its executor now.
-    Ended(JobId, Option<Result<u64, Failure>>),
+    Ended(JobId, Option<Result<RestoredPoint, Failure>>),
 }
 
 struct Job {
     task: AbortHandle,
     outcome: Option<Result<u64, Failure>>,
+    note: Option<String>,
 }
 
 impl Drop for Job {
@@ -71,8 +74,13 @@ impl Actor for Runner {
                 self.jobs.remove(&id);
                 self.poll.set(RETRY_DELAY);
             }
-            Message::Ended(id, outcome) => {
-                self.jobs.entry(id).and_modify(|job| job.outcome = outcome);
+            Message::Ended(id, Some(outcome)) => {
+                let has_notes = self.backups.host.control.state().format >= NOTE_FORMAT;
+                if let Some(job) = self.jobs.get_mut(&id) {
+                    job.note =
+                        outcome.as_ref().ok().filter(|_| has_notes).and_then(|it| it.note.clone());
+                    job.outcome = Some(outcome.map(|it| it.at_ms));
+                }
             }
         }
         self.publish();
@@ -105,7 +113,8 @@ impl Runner {
                 let outcome = run(&backups, ended.0, &task).await;
                 Message::Ended(ended, outcome)
             };
-            self.jobs.insert(id, Job { task: cx.pipe(work.instrument(span)), outcome: None });
+            let task = cx.pipe(work.instrument(span));
+            self.jobs.insert(id, Job { task, outcome: None, note: None });
         }
     }
 
@@ -114,7 +123,7 @@ impl Runner {
             operation: *operation,
             store: key.clone(),
             outcome: job.outcome.clone(),
-            note: None,
+            note: job.note.clone(),
         };
         let reports: Vec<RestoreStatus> = self.jobs.iter().map(report).collect();
         let soft = &self.backups.host.soft;
@@ -128,7 +137,7 @@ async fn run(
     backups: &Backups,
     operation: OperationId,
     task: &RestoreTask,
-) -> Option<Result<u64, Failure>> {
+) -> Option<Result<RestoredPoint, Failure>> {
     let (host, key) = (&backups.host, task.key());
     let (mut attempts, mut outage_attempts) = (0, 0);
     let groups = || host.control.state().databases.get(&key).map(|store| store.groups());
@@ -145,7 +154,7 @@ async fn run(
             execute(backups, &repository, task).await
         };
         let failure = match Box::pin(attempt).await {
-            Ok(at_ms) => return Some(Ok(at_ms)),
+            Ok(point) => return Some(Ok(point)),
             Err(failure) => failure,
         };
         tracing::warn!(job = key, %failure, "a step of a restore failed");
@@ -186,14 +195,14 @@ async fn execute(
     backups: &Backups,
     repository: &Repository,
     task: &RestoreTask,
-) -> Result<u64, Failure> {
+) -> Result<RestoredPoint, Failure> {
     match task {
         RestoreTask::Bundles(digests) => {
-            bundles::fetch_all(backups, repository, digests).await.map(|()| 0)
+            bundles::fetch_all(backups, repository, digests).await.map(|()| 0.into())
         }
         RestoreTask::Verify(point) => {
             let restorer = backups.restorer(point.kind)?;
-            restorer.verify(repository.folder(&point.folder), point.at_ms).await
+            restorer.verify(repository.folder(&point.folder), point.at_ms).await.map(Into::into)
         }
         RestoreTask::Store(point) => {
             let (restorer, folder) =
@@ -202,9 +211,10 @@ async fn execute(
                 let what = format!("the backup of {} is missing", point.store);
                 return Err(Failure::new(Code::ArchiveUnusable, what));
             }
-            let at_ms = restorer.restore(folder, point.at_ms, &point.store).await?;
-            tracing::info!(store = point.store, as_of = utc(at_ms), "restored a store");
-            Ok(at_ms)
+            let restored = restorer.restore(folder, point.at_ms, &point.store).await?;
+            let (as_of, note) = (utc(restored.at_ms), restored.note.as_deref());
+            tracing::info!(store = point.store, as_of, note, "restored a store");
+            Ok(restored)
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use futures_util::future::BoxFuture;
-use rung_backup::StoreRestore;
+use rung_backup::{RestoredPoint, StoreRestore};
 use rung_control_plane::queries::databases::postgres::citus;
 use rung_postgres::{
     Cut, DataDirectory, Home, OffsiteError, download, restorable_ranges, shard_folder,
@@ -56,8 +56,9 @@ impl StoreRestore for Restorer {
         folder: Repository,
         at: Option<u64>,
         store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>> {
-        Box::pin(restore(&self.0, folder, at, store))
+    ) -> BoxFuture<'a, Result<RestoredPoint, Failure>> {
+        let restored = Box::pin(restore(&self.0, folder, at, store));
+        Box::pin(async { restored.await.map(Into::into) })
     }
 }
 

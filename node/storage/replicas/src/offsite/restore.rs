@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
-use rung_backup::StoreRestore;
+use rung_backup::{RestoredPoint, StoreRestore};
 use rung_control_plane::state::StoreKind;
 use rung_pages::archive::{Moment, Replay, Target};
 use rung_proto::{Code, Failure};
@@ -18,8 +18,8 @@ use super::points::Plan;
 use super::space::{database_bytes, decompressed_bytes, require_space};
 use super::{archive_failure, disk_failure, list_store};
 use crate::replicas::Storage;
-use crate::restore::image::{Check, Image};
-use crate::restore::{Destination, rehearse};
+use crate::restore::image::{Check, Image, Mismatch};
+use crate::restore::{Destination, migration, rehearse};
 use crate::work::{ScratchDir, blocking};
 
 const PARALLEL_DOWNLOADS: usize = 8;
@@ -30,6 +30,8 @@ const BASE_HEADER_BYTES: u64 = 104;
 pub struct Rebuilt {
     pub path: PathBuf,
     pub point_ms: u64,
+    /// Whether the requested point was inside a migration, so that this one is earlier.
+    precedes_migration: bool,
     image: Image,
     dir: ScratchDir,
 }
@@ -76,14 +78,27 @@ async fn rebuild_shards(
     }
     let first = store.plan(at).map_err(|why| unrestorable(&store, at, why))?;
     let point_ms = first.point_ms;
-    let mut plans = vec![first];
-    plans.extend(store.fallbacks(point_ms).into_iter().filter_map(|at| store.plan(Some(at)).ok()));
-    for plan in &plans {
-        let dir = storage.spool_dir().await?;
-        if let Some(image) = build(folder, plan, dir.path(), shards.clone()).await? {
-            let image = blocking(move || image.check(depth).map(|()| image)).await?;
-            return Ok(Rebuilt { path: image.first.clone(), point_ms: plan.point_ms, image, dir });
+    let (mut next, mut precedes_migration) = (Some(first), false);
+    let mut fallbacks = store.fallbacks(point_ms);
+    while let Some(plan) = next {
+        let (dir, at_ms) = (storage.spool_dir().await?, plan.point_ms);
+        match build(folder, &plan, dir.path(), shards.clone()).await? {
+            Ok(image) => {
+                let image = blocking(move || image.check(depth).map(|()| image)).await?;
+                let path = image.first.clone();
+                return Ok(Rebuilt { path, point_ms: at_ms, precedes_migration, image, dir });
+            }
+            Err(Mismatch::Migration) if !precedes_migration => {
+                precedes_migration = true;
+                let ends = plan.shards.iter().map(|(_, chain)| chain.end_ms);
+                fallbacks = migration::earlier_times(at_ms, ends);
+            }
+            Err(_) => {}
         }
+        next = fallbacks.iter().filter(|it| **it < at_ms).find_map(|it| store.plan(Some(*it)).ok());
+    }
+    if precedes_migration {
+        return Err(migration::unrestorable(point_ms));
     }
     Err(Failure::new(Code::NotFound, format!("the backup cannot restore {}", Moment(point_ms)))
         .because("a shard that had rows at that time has no backup of it")
@@ -110,13 +125,12 @@ fn unrestorable(store: &StoreIndex, at: Option<u64>, why: Unrestorable) -> Failu
         .next("choose one of these times with --at")
 }
 
-/// Returns `None` if the shards together lack some rows.
 async fn build(
     store: &Repository,
     plan: &Plan<'_>,
     dir: &Path,
     shards: BTreeSet<u32>,
-) -> Result<Option<Image>, Failure> {
+) -> Result<Result<Image, Mismatch>, Failure> {
     let file_of = |shard: u32| dir.join(format!("{shard}.db"));
     let mut files = Vec::new();
     for (shard, chain) in &plan.shards {
@@ -222,13 +236,15 @@ impl StoreRestore for ShardRestore {
         folder: Repository,
         at: Option<u64>,
         store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>> {
+    ) -> BoxFuture<'a, Result<RestoredPoint, Failure>> {
         async move {
             let destination = Destination::for_step(&self.0, store);
             let shards = destination.shards();
             let rebuilt = rebuild_shards(&self.0, &folder, at, &shards, Check::Structure).await?;
             destination.install(rebuilt.image.clone()).await?;
-            Ok(rebuilt.point_ms)
+            let at_ms = rebuilt.point_ms;
+            let note = format!("skipped {}", migration::skipped(at_ms));
+            Ok(RestoredPoint { at_ms, note: rebuilt.precedes_migration.then_some(note) })
         }
         .boxed()
     }

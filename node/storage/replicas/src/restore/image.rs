@@ -23,6 +23,14 @@ pub struct Image {
     others: BTreeMap<u32, PathBuf>,
 }
 
+/// Why replayed shards do not form one database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mismatch {
+    MissingRows,
+    /// A migration had committed on only some of them. Their files are unchanged.
+    Migration,
+}
+
 /// How thoroughly SQLite checks a file. Both read every page in use.
 #[derive(Clone, Copy)]
 pub enum Check {
@@ -60,13 +68,13 @@ impl Image {
 
     /// Combines replayed shards, the most recent one last. They stay separate if they are the
     /// `wanted` shards and consistent. Otherwise they are joined, which reconciles the slots that
-    /// were moving. `None` if together they lack some rows.
+    /// were moving.
     pub fn assemble(
         replayed: Vec<(u32, PathBuf)>,
         wanted: &BTreeSet<u32>,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Result<Self, Mismatch>, Failure> {
         let Some((_, first)) = replayed.iter().find(|(shard, _)| *shard == 0).cloned() else {
-            return Ok(None);
+            return Ok(Err(Mismatch::MissingRows));
         };
         let (mut parts, mut others) = (Vec::new(), BTreeMap::new());
         for (shard, file) in replayed {
@@ -78,19 +86,20 @@ impl Image {
         }
         let are_wanted = wanted.len() > 1 && others.keys().eq(wanted);
         if others.remove(&0).is_none() {
-            return Ok(Some(Self::whole(first)));
+            return Ok(Ok(Self::whole(first)));
         }
         if are_wanted && are_consistent(&parts).map_err(corrupt)? {
-            return Ok(Some(Self { first, others }));
+            return Ok(Ok(Self { first, others }));
         }
         // The rows of the other shards, and a journal.
         require_space(&first, 2 * total_bytes(others.values())?)?;
         match join_shards(&first, &parts) {
             Ok(()) => others.values().try_for_each(std::fs::remove_file).map_err(disk_failure)?,
-            Err(JoinError::Moved) => return Ok(None),
+            Err(JoinError::Moved) => return Ok(Err(Mismatch::MissingRows)),
+            Err(JoinError::Migrated) => return Ok(Err(Mismatch::Migration)),
             Err(error) => return Err(corrupt(error)),
         }
-        Ok(Some(Self::whole(first)))
+        Ok(Ok(Self::whole(first)))
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {

@@ -2,18 +2,20 @@
 //!
 //! They were read one after the other, so rows may have moved meanwhile. Of a slot that two
 //! files have, the one that was read last is right: it has taken the rows of the other.
+//!
+//! A migration may have committed meanwhile too. Such files are never joined.
 
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use super::keys::keyed_tables;
+use super::keys::{key_of, keyed_tables};
 use super::restore::{FORGET_SHARE, RESTORED, RESTORING};
-use super::share::meta;
+use super::share::{last_migration, meta};
 use super::slots::SlotSet;
 use crate::analyze::quoted;
-use crate::catalog_store::store_error;
-use crate::{Catalog, Executor, Relation, SqlError};
+use crate::catalog_store::{load_catalog, store_error};
+use crate::{Catalog, Column, Executor, Relation, SqlError};
 
 /// Why files do not make one database.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
@@ -22,6 +24,9 @@ pub enum JoinError {
     /// the other one.
     #[error("rows moved from one shard to another while they were read")]
     Moved,
+    /// Some files precede a migration and others follow it. No file was modified.
+    #[error("a migration had committed on only some of the shards")]
+    Migrated,
     #[error("{}", .0.message)]
     Sql(#[from] SqlError),
 }
@@ -35,6 +40,36 @@ struct Part {
     changes: i64,
     restored: i64,
     is_restoring: bool,
+    last_migration: i64,
+    catalog: Catalog,
+}
+
+impl Part {
+    /// Whether the joined database needs rows of this file. `owned` are the slots of all files.
+    fn contributes(&self, owned: &SlotSet) -> bool {
+        !self.slots.is_empty() || self.parcels.iter().any(|(first, ..)| !owned.contains(*first))
+    }
+}
+
+/// Whether a migration lies between two files. Their log positions alone do not show that, since
+/// writes to reference tables advance them. Nor do their catalogs, which `TRUNCATE` and
+/// `USING price * 100` leave equal.
+fn spans_migration(a: &Part, b: &Part) -> bool {
+    let (older, newer) = if a.changes < b.changes { (a, b) } else { (b, a) };
+    // Up to version 0.7, a shard did not retain its last migration.
+    older.changes < newer.changes
+        && (older.changes < newer.last_migration || layout(&a.catalog) != layout(&b.catalog))
+}
+
+/// What determines the meaning of sharded rows. It excludes SQL text, which primaries of different
+/// versions may print differently.
+fn layout(catalog: &Catalog) -> Vec<impl PartialEq + use<>> {
+    let column = |it: &Column| (it.name.clone(), it.number, it.data_type.clone(), it.not_null);
+    let tables = catalog.relations.values().filter_map(|table| {
+        let columns = Vec::from_iter(table.columns.iter().map(column));
+        Some((key_of(table)?, table.name.clone(), columns, table.constraints.len()))
+    });
+    tables.collect()
 }
 
 /// Whether a restore lies between the moments at which the files were read.
@@ -64,14 +99,16 @@ fn part(path: &Path) -> Result<Part, SqlError> {
     let number = |key| meta(&connection, key).map(Option::unwrap_or_default);
     let (changes, restored) = (number("changes")?, number(RESTORED)?);
     let is_restoring = number(RESTORING)? == 1;
-    Ok(Part { path: path.to_owned(), slots, parcels, changes, restored, is_restoring })
+    let (last_migration, catalog) = (last_migration(&connection)?, load_catalog(&connection)?);
+    let path = path.to_owned();
+    Ok(Part { path, slots, parcels, changes, restored, is_restoring, last_migration, catalog })
 }
 
 /// Makes the file of shard 0 the whole database, with the rows of the others. `read` are all
 /// files in the order in which they were read, that one among them.
 ///
 /// # Errors
-/// See [`JoinError`]. The first file is of no use then.
+/// See [`JoinError`]. Except after [`JoinError::Migrated`], the first file is of no use then.
 pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
     let mut parts = read.iter().map(|path| part(path)).collect::<Result<Vec<Part>, _>>()?;
     if spans_restore(first, &parts) {
@@ -84,6 +121,11 @@ pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
         }
         part.slots.ranges().iter().for_each(|(first, last)| covered.insert(*first, *last));
     }
+    let (own, others): (Vec<&Part>, Vec<&Part>) = parts.iter().partition(|part| part.path == first);
+    let mut needed = others.iter().filter(|part| part.contributes(&covered));
+    if needed.any(|part| own.iter().any(|own| spans_migration(own, part))) {
+        return Err(JoinError::Migrated);
+    }
     let connection = Connection::open(first).map_err(store_error)?;
     let mut whole = Executor::new(connection)?;
     // Rows may refer to a reference table that was read at another moment.
@@ -94,7 +136,6 @@ pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
         .execute_batch("PRAGMA ignore_check_constraints = on")
         .map_err(store_error)?;
     let catalog = whole.catalog()?;
-    let (own, others): (Vec<&Part>, Vec<&Part>) = parts.iter().partition(|part| part.path == first);
     own.iter().try_for_each(|part| keep_only(&whole, &catalog, &part.slots))?;
     others.iter().try_for_each(|part| add_rows(&whole, &catalog, part))?;
     for (from, to, data) in parts.iter().flat_map(|part| &part.parcels) {
@@ -141,7 +182,7 @@ fn add_rows(whole: &Executor, catalog: &Catalog, part: &Part) -> Result<(), SqlE
     connection.execute("ATTACH ?1 AS other", [&path]).map_err(store_error)?;
     let added = connection.execute_batch("BEGIN").map_err(store_error).and_then(|()| {
         for (table, key) in keyed_tables(catalog)? {
-            let (columns, name) = (columns(connection, table)?, quoted(&table.name));
+            let (columns, name) = (stored_columns(table), quoted(&table.name));
             let condition = in_slots(&key, &part.slots);
             let text = format!(
                 "INSERT INTO main.{name} ({columns})
@@ -155,16 +196,7 @@ fn add_rows(whole: &Executor, catalog: &Catalog, part: &Part) -> Result<(), SqlE
     connection.execute_batch("DETACH other").map_err(store_error)
 }
 
-/// The columns that the other file has too: it may not have followed the newest change of the
-/// schema.
-fn columns(connection: &Connection, table: &Relation) -> Result<String, SqlError> {
-    let mut statement = connection
-        .prepare("SELECT name FROM pragma_table_info(?1, 'other')")
-        .map_err(store_error)?;
-    let there: Vec<String> = statement
-        .query_map([&table.name], |row| row.get(0))
-        .and_then(Iterator::collect)
-        .map_err(store_error)?;
-    let columns = table.columns.iter().filter(|it| !it.generated && there.contains(&it.name));
-    Ok(columns.map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", "))
+fn stored_columns(table: &Relation) -> String {
+    let columns = table.columns.iter().filter(|it| !it.generated);
+    columns.map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ")
 }

@@ -17,6 +17,9 @@ const TABLES: &str = "
         PRIMARY KEY (shard, first)) STRICT, WITHOUT ROWID;
     CREATE TABLE _rung_changes (number INTEGER PRIMARY KEY, text TEXT NOT NULL) STRICT;";
 
+/// Stands in a shard's log for the unknown migrations in a schema that it copied from shard 0.
+pub(super) const COPIED_SCHEMA: &str = "-- copied schema";
+
 /// The part of a database that one file has.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Share {
@@ -93,6 +96,9 @@ pub(super) fn begin(
     set_meta(connection, "upgraded", 0)?;
     set_meta(connection, "shard", i64::from(shard))?;
     set_meta(connection, "changes", changes)?;
+    if shard != 0 {
+        retain_migration(connection, changes, COPIED_SCHEMA)?;
+    }
     save(connection, slots)
 }
 
@@ -142,6 +148,23 @@ pub(super) fn report(connection: &Connection, share: &Share) -> Result<ShareRepo
         changes: meta(connection, "changes")?.unwrap_or(0),
         is_upgraded: is_upgraded(connection)?,
     })
+}
+
+/// The position of the newest entry in a shard's log that is SQL rather than rows, or 0.
+pub(super) fn last_migration(connection: &Connection) -> Result<i64, SqlError> {
+    let query = "SELECT coalesce(max(number), 0) FROM _rung_changes WHERE text NOT GLOB '{*'";
+    connection.query_row(query, [], |row| row.get(0)).map_err(store_error)
+}
+
+/// Makes a migration the only entry in the log of a shard other than shard 0.
+pub(super) fn retain_migration(
+    connection: &Connection,
+    number: i64,
+    text: &str,
+) -> Result<(), SqlError> {
+    connection.execute("DELETE FROM _rung_changes", []).map_err(store_error)?;
+    let insert = "INSERT INTO _rung_changes (number, text) VALUES (?1, ?2)";
+    connection.execute(insert, params![number, text]).map(drop).map_err(store_error)
 }
 
 /// Notes a change of the schema for the other shards.

@@ -304,6 +304,83 @@ fn the_files_of_all_shards_are_one_database_again() {
     assert_eq!(count(&c, &[b, c.clone()]), Err(JoinError::Moved));
 }
 
+/// Joins shard 0 from before `change` with shard 1 from after it, and then the reverse.
+fn join_across(change: impl Fn(&mut [Executor; 2])) -> [Result<(), JoinError>; 2] {
+    let dir = tempfile::tempdir().unwrap();
+    let save = |files: &[Executor; 2], name: &str| {
+        [0, 1].map(|shard| {
+            let path = dir.path().join(format!("{name}-{shard}"));
+            files[shard].connection().execute("VACUUM INTO ?1", [path.to_str()]).unwrap();
+            path
+        })
+    };
+    let mut files = two();
+    copy_regions(&mut files);
+    let [first, second] = &mut files;
+    move_slots(first, second, 0, 8191);
+    broadcast(&mut files, "ALTER TABLE orders ADD paid boolean");
+    let [old_0, old_1] = save(&files, "old");
+    change(&mut files);
+    let [new_0, new_1] = save(&files, "new");
+    [[old_0, new_1], [new_0, old_1]].map(|read| join_shards(&read[0], &read))
+}
+
+/// A log entry that is no migration.
+const REFERENCE_WRITE: &str = r#"{"Changes":{"table":"regions","changes":[]}}"#;
+
+/// Commits a log entry on both shards, and prunes the log.
+fn broadcast([first, second]: &mut [Executor; 2], entry: &str) {
+    match entry {
+        REFERENCE_WRITE => super::log_change(first.connection(), entry).unwrap(),
+        _ => drop(execute(first, entry).unwrap()),
+    }
+    let number = report(first).changes;
+    request::<()>(second, &Request::Follow { entries: vec![(number, entry.to_owned())] }).unwrap();
+    request::<()>(first, &Request::Prepare { prune: number }).unwrap();
+    request::<()>(second, &Request::Prepare { prune: number }).unwrap();
+}
+
+#[test]
+fn files_are_joined_across_reference_writes_but_not_across_a_migration() {
+    let (joined, refused) =
+        ([Ok(()), Ok(())], [Err(JoinError::Migrated), Err(JoinError::Migrated)]);
+    let rename = "ALTER TABLE orders RENAME note TO remark";
+    for (entry, expected) in [
+        (REFERENCE_WRITE, &joined),
+        (rename, &refused),
+        ("ALTER TABLE orders ALTER total TYPE numeric USING total * 100", &refused),
+        ("TRUNCATE orders", &refused),
+    ] {
+        let results = join_across(|files| {
+            broadcast(files, entry);
+            broadcast(files, REFERENCE_WRITE);
+        });
+        assert_eq!(&results, expected, "{entry}");
+    }
+    // Version 0.7 retained no migration.
+    for (entry, expected) in [(REFERENCE_WRITE, &joined), (rename, &refused)] {
+        let results = join_across(|files| {
+            broadcast(files, entry);
+            for file in files {
+                file.connection().execute("DELETE FROM _rung_changes", []).unwrap();
+            }
+        });
+        assert_eq!(&results, expected, "{entry}");
+    }
+}
+
+#[test]
+fn a_shard_that_copied_a_later_schema_is_not_joined() {
+    let [result, _] = join_across(|[first, second]| {
+        move_slots(second, first, 0, 8191);
+        execute(first, "TRUNCATE orders").unwrap();
+        let snapshot = request(first, &Request::Snapshot).unwrap();
+        request::<()>(second, &Request::Reset(snapshot)).unwrap();
+        move_slots(first, second, 0, 8191);
+    });
+    assert_eq!(result, Err(JoinError::Migrated));
+}
+
 #[test]
 fn a_database_that_was_one_file_again_gives_no_value_twice() {
     let mut files = two();

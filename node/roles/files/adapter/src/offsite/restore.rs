@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use rung_backup::{Coverage, StoreRestore};
+use rung_backup::{Coverage, RestoredPoint, StoreRestore};
 use rung_bucket::{Bucket, BucketError, Condition, ListQuery, MAX_PAGE};
 use rung_files::{Blob, Files, Snapshot, StoredObject};
 use rung_proto::Failure;
@@ -234,14 +234,14 @@ impl StoreRestore for BucketRestore {
         folder: Repository,
         at: Option<u64>,
         store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>> {
+    ) -> BoxFuture<'a, Result<RestoredPoint, Failure>> {
         async move {
             let point = Point::load(&self.storage, folder, at).await?;
             let bucket = self.files.bucket(app_of(store));
             // Deleting first frees the quota for the restored objects.
             point.delete_other_keys(&*bucket).await?;
             point.write_objects(&self.files, app_of(store)).await?;
-            point.finish()
+            point.finish().map(Into::into)
         }
         .boxed()
     }

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use rung_backup::StoreRestore;
+use rung_backup::{RestoredPoint, StoreRestore};
 use rung_control_plane::queries::volumes::restore_target;
 use rung_control_plane::state::words::utc;
 use rung_proto::{Code, Digest, Failure};
@@ -173,7 +173,7 @@ impl StoreRestore for Volumes {
         folder: Repository,
         at: Option<u64>,
         store: &'a str,
-    ) -> BoxFuture<'a, Result<u64, Failure>> {
+    ) -> BoxFuture<'a, Result<RestoredPoint, Failure>> {
         Box::pin(async move {
             let state = self.host.control.state();
             let new = restore_target(store, &state).filter(|it| it.node == self.host.id);
@@ -193,7 +193,7 @@ impl StoreRestore for Volumes {
                 directory.end(pass, true).await?;
             }
             self.completed.send_replace(());
-            Ok(snapshot.at_ms)
+            Ok(snapshot.at_ms.into())
         })
     }
 }

@@ -1,6 +1,7 @@
 //! The log of shard 0, as the other shards apply it.
 //!
-//! An entry is the text of a schema change, or a [`RowEntry`] as JSON.
+//! An entry is the text of a schema change, or a [`RowEntry`] as JSON. Every shard retains its
+//! last schema change, by which backups recognize files of different schemas.
 
 use rusqlite::{OptionalExtension, params};
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,9 @@ impl Executor {
                 }
             })?;
             share::set_meta(self.connection(), "changes", *number)?;
+            if !entry.starts_with('{') {
+                share::retain_migration(self.connection(), *number, entry)?;
+            }
         }
         match context.coordination {
             Some(_) => self.check_new_foreign_keys(&before),
@@ -94,8 +98,9 @@ impl Executor {
     }
 
     pub(super) fn prepare_commit(&mut self, prune: i64) -> Result<(), SqlError> {
-        let delete = "DELETE FROM _rung_changes WHERE number <= ?1";
-        self.connection().execute(delete, [prune]).map_err(store_error)?;
+        let delete = "DELETE FROM _rung_changes WHERE number <= ?1 AND number <> ?2";
+        let retained = share::last_migration(self.connection())?;
+        self.connection().execute(delete, [prune, retained]).map_err(store_error)?;
         self.deferred_violation().map_or(Ok(()), Err)
     }
 
@@ -131,6 +136,7 @@ impl Executor {
         self.schema_changed();
         snapshot.tables.iter().try_for_each(|contents| self.overwrite(contents))?;
         share::set_meta(self.connection(), "changes", snapshot.changes)?;
+        share::retain_migration(self.connection(), snapshot.changes, share::COPIED_SCHEMA)?;
         share::forget_ranges(self.connection())?;
         share::upgrade(self.connection())
     }
