@@ -22,6 +22,7 @@ mod databases;
 mod dns;
 pub(crate) mod domains;
 mod env;
+mod import;
 pub(crate) mod name_servers;
 mod nodes;
 mod operations;
@@ -154,6 +155,12 @@ impl Attempt<'_> {
                         self.keep_local_defaults();
                     }
                     self.speak(*format);
+                    if reached.contains(&crate::queries::store_variables::FORMAT) {
+                        let apps = Vec::from_iter(self.machine.state.apps.keys().cloned());
+                        for app in &apps {
+                            self.settle_legacy_stores(app);
+                        }
+                    }
                     let message =
                         format!("raised the cluster format to {format}, which every node supports");
                     self.event("format", message, None, None);

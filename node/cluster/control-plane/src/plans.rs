@@ -19,6 +19,7 @@ mod blocking;
 mod certificates;
 mod citus;
 mod data_centers;
+mod database_roles;
 mod database_settings;
 mod database_upgrade;
 mod databases;
@@ -29,6 +30,7 @@ pub mod generation;
 mod geo;
 mod grow;
 mod guard;
+mod import;
 mod maintenance;
 mod nodes;
 mod operators;
@@ -46,6 +48,7 @@ mod scale;
 mod scheduling;
 mod secondaries;
 mod shards;
+mod store_variables;
 mod upgrade;
 mod volumes;
 
@@ -71,6 +74,8 @@ pub struct Prepared {
     pub env: Option<(crate::state::sealed::Sealed, Vec<String>)>,
     /// What the passwords of new stores are checked against.
     pub verifiers: Verifiers,
+    /// The same for further logins of the change's database.
+    pub logins: crate::state::logins::Logins,
     /// The sealed key of a certificate, ACME account, or secrets of a backup target.
     pub secret: Option<crate::state::sealed::Sealed>,
     /// For a deploy: those of the current release and of the new one.
@@ -183,6 +188,9 @@ pub fn plan(
             let verifier = prepared.verifiers.get(&Role::Db).cloned();
             databases::create(name, Some(Engine::Postgres), Some(*locale), verifier, state, view)
         }
+        Change::DatabaseRole { database, name, change } => {
+            database_roles::change(database, name, change, &prepared.logins, state)
+        }
         Change::ConfigureDatabase { database, set, reset } => {
             database_settings::configure(database, set, reset, state, view)
         }
@@ -198,7 +206,7 @@ pub fn plan(
         Change::RemoveVolume { app, accept_data_loss } => {
             volumes::remove(app, *accept_data_loss, state, view)
         }
-        Change::ReplaceDatabase { name, by } => databases::replace(name, by, state),
+        Change::ReplaceDatabase { name, by } => engine_move::replace(name, by, state),
         Change::ArchiveDatabase { database, archive } => {
             databases::archive(database, archive.clone(), state, view)
         }
@@ -217,7 +225,9 @@ pub fn plan(
             return Err(not_yet(&format!("to {}", operation.summary), &waited_for));
         }
         refuse_if_busy(operation, state)?;
+        import::refuse_conflicts(operation, state)?;
         volumes::check_outage(operation, state, view)?;
+        store_variables::add_warnings(change, operation, state);
     }
     Ok(planned)
 }

@@ -76,6 +76,18 @@ impl EnvRef {
         let Some(part) = self.part else { return Ok(value.clone()) };
         part.of(value).ok_or_else(|| ResolveError::NotUrl(self.from.clone()))
     }
+
+    /// The variables that its value is derived from.
+    pub fn sources(&self) -> Vec<String> {
+        let Some(template) = &self.template else { return vec![self.from.clone()] };
+        let mut sources = Vec::new();
+        // An invalid template is refused when the manifest is parsed.
+        let _ = expand(template, |reference| {
+            sources.push(reference.from);
+            Ok(String::new())
+        });
+        sources
+    }
 }
 
 fn expand(

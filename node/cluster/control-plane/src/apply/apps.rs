@@ -67,7 +67,9 @@ impl Attempt<'_> {
                 self.put_app(app);
                 Ok(())
             }
-            Command::SetCurrent { app, release } => self.set_current(app, *release),
+            Command::SetCurrent { app, release } => {
+                self.set_current(app, *release).map(|()| self.settle_legacy_stores(app))
+            }
             Command::SetReleaseSource { app, release, source } => {
                 let mut app = self.app(app)?;
                 app.history.entry(*release).and_modify(|entry| entry.source = source.clone());
@@ -109,6 +111,7 @@ impl Attempt<'_> {
             Command::RestoreEnv { app } => self.restore_env(app),
             Command::DiscardSavedEnv { app } => {
                 self.machine.secrets.saved_env.remove(app);
+                self.settle_legacy_stores(app);
                 Ok(())
             }
             Command::SetDiscoveredQueues { app, worker, queues } => {
@@ -272,6 +275,7 @@ impl Attempt<'_> {
                 cache.scope = deployed.map_or(CacheScope::Cluster, |cache| cache.scope);
             }
         }
+        release.legacy_stores = crate::queries::store_variables::inherited(name, state);
         app.releases.insert(number, release);
         app.last_release = number;
         if state.format >= crate::state::release_history::FORMAT {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
+use crate::queries::bindings::bound_roles;
+use crate::queries::store_variables;
 use crate::state::sealed::Sealed;
 use crate::state::secrets::{EnvRecord, SavedEnv};
 use crate::state::{AppRecord, StagedEnv};
@@ -41,7 +43,26 @@ impl Attempt<'_> {
         let app = self.app(name)?;
         let env = self.new_env(&app, sealed, names);
         self.install_env(app, env);
+        self.settle_legacy_stores(name);
         Ok(())
+    }
+
+    /// Updates the legacy stores of an app's releases; see [`store_variables`].
+    pub(super) fn settle_legacy_stores(&mut self, name: &str) {
+        let (state, secrets) = (&self.machine.state, &self.machine.secrets);
+        let old = state.apps.get(name).filter(|_| state.format >= store_variables::FORMAT);
+        let Some(old) = old else { return };
+        // A running operation may still install either of these.
+        let pending = secrets.saved_env.get(name).into_iter().chain(secrets.staged_env.get(name));
+        let mut names = old.env_names.clone();
+        names.extend(pending.flat_map(|env| env.names.clone()));
+        let (mut app, existing) = (old.clone(), bound_roles(state, name));
+        for release in app.releases.values_mut() {
+            release.settle_legacy_stores(&names, &existing);
+        }
+        if app != *old {
+            self.put_app(app);
+        }
     }
 
     pub(super) fn stage_env(

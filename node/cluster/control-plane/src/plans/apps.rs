@@ -163,6 +163,17 @@ pub(super) fn rollback(
         return Err(Failure::new(Code::Precondition, format!("release {release} needs a volume"))
             .next("restore the volume from a backup, or deploy to create an empty one"));
     }
+    if record.manifest.db.is_some() && state.database(name).is_none() {
+        return Err(Failure::new(
+            Code::Precondition,
+            format!("release {release} needs a database"),
+        )
+        .because(format!("it has [db], and the database {name} was removed"))
+        .next("restore it with `ctl db restore`, or deploy to create an empty one"));
+    }
+    if let Some(login) = &record.manifest.db_login {
+        crate::queries::passwords::current_login_name(state, name, login)?;
+    }
     super::projects::check(&record.manifest, state, view)?;
     super::projects::check_rollback(app, &record.manifest, accepts_loss)?;
     refuse_covered_domains(name, &record.manifest, state)?;
@@ -231,6 +242,7 @@ pub(super) fn set_env(
     };
     if let Some(current) = app.current.zip(app.current_manifest()) {
         crate::decisions::rollout::add_steps(&mut operation.steps, app, current, state);
+        crate::decisions::rollout::probation::add_steps(&mut operation.steps, current, state);
     }
     let save = Command::SaveEnv { app: name.to_owned() };
     // During an upgrade, variables can still be changed, but without a rollback.

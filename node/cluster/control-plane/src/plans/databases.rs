@@ -178,7 +178,11 @@ pub(super) fn create(
 /// Deletes a store. Whoever made a last backup says where it is, so that it can be found.
 pub(super) fn remove(name: &str, backup: Option<&str>, state: &State) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
-    let uses = |app: &&AppRecord| database.kind.name_for(&app.name) == name;
+    let uses = |app: &&AppRecord| {
+        database.kind.name_for(&app.name) == name
+            && (!database.kind.is_sql()
+                || crate::queries::store_variables::DATABASE.is_used_by(app, state))
+    };
     if let Some(app) = state.apps.values().find(uses) {
         let app = &app.name;
         return Err(Failure::new(Code::Precondition, format!("the app {app} uses {name}"))
@@ -191,27 +195,6 @@ pub(super) fn remove(name: &str, backup: Option<&str>, state: &State) -> Result<
         subjects: vec![database_subject(name), app_subject(name)],
         initial: Vec::new(),
         steps: removal_steps(name),
-        compensation: Vec::new(),
-    }))
-}
-
-/// Gives a database the place of another one, whose rows it has.
-pub(super) fn replace(name: &str, by: &str, state: &State) -> Result<Planned, Failure> {
-    let (there, next) = (find_database(Some(name), state)?, find_database(Some(by), state)?);
-    if there.kind != StoreKind::Database || next.kind != StoreKind::Postgres {
-        return Err(Failure::new(Code::Precondition, format!("{by} cannot replace {name}"))
-            .because("only an embedded database can be replaced, and only by a PostgreSQL database")
-            .next("use `ctl db move-engine`"));
-    }
-    let change = DatabaseCommand::Replace { by: by.to_owned() };
-    let wait = Work::DatabaseServes { database: name.to_owned() };
-    Ok(Some(NewOperation {
-        kind: "db-replace".to_owned(),
-        summary: format!("move the database {name} to PostgreSQL"),
-        result: format!("{name} runs on PostgreSQL"),
-        subjects: vec![database_subject(name), database_subject(by)],
-        initial: vec![Command::Database { database: name.to_owned(), change }],
-        steps: vec![StepRecord::new(format!("wait for the database {name}"), wait, STEP_MS)],
         compensation: Vec::new(),
     }))
 }

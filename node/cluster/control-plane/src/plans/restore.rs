@@ -46,6 +46,7 @@ pub fn restore(
     let planner = Planner { request, source, prepared, state, view };
     let mut operation = planner.empty_operation();
     super::refuse_if_busy(&operation, state)?;
+    state.database(&request.name).map_or(Ok(()), |it| it.refuse_if_importing())?;
     match planner.check()? {
         true => planner.replace(&mut operation)?,
         false => planner.create(&mut operation)?,
@@ -412,6 +413,12 @@ impl Planner<'_> {
         vec![self.change(store, DatabaseCommand::Configure { settings })]
     }
 
+    fn logins(&self) -> impl Iterator<Item = Command> {
+        let logins = self.prepared.logins.iter();
+        logins
+            .map(|(name, it)| super::database_roles::set_login(&self.request.name, name, Some(it)))
+    }
+
     fn creation(&self, store: &BackedUpStore) -> Result<Vec<Command>, Failure> {
         let (kind, role) = (store.kind, store.kind.role());
         let verifier = self.prepared.verifiers.get(&role).cloned();
@@ -439,6 +446,7 @@ impl Planner<'_> {
         if !store.postgres.settings.is_empty() {
             commands.extend(self.settings(store));
         }
+        commands.extend(self.logins().filter(|_| kind == StoreKind::Postgres));
         Ok(commands)
     }
 
@@ -457,6 +465,7 @@ impl Planner<'_> {
                 commands.push(Command::SetVerifier { app: name.clone(), role, verifier });
             }
         }
+        commands.extend(self.logins());
         let orphaned = crate::queries::passwords::orphaned_roles(self.state, name);
         let mut verifiers = self.prepared.verifiers.clone();
         verifiers.retain(|role, _| orphaned.contains(role));
@@ -498,6 +507,15 @@ impl Planner<'_> {
             maintenance: saved.maintenance,
             blocked: saved.blocked.iter().copied().collect(),
         };
+        if self.state.format >= crate::queries::store_variables::FORMAT {
+            // The app uses the stores that it used at the time of the backup.
+            let stores = self.request.stores.iter().map(|store| store.kind.role());
+            let has_cache = saved.releases.values().any(|it| it.manifest.cache.is_some());
+            let roles = Vec::from_iter(stores.chain(has_cache.then_some(rung_proto::Role::Cache)));
+            for release in restored.releases.values_mut() {
+                release.settle_legacy_stores(&saved.env_names, &roles);
+            }
+        }
         let Some(existing) = self.existing().filter(|app| !app.releases.is_empty()) else {
             return restored;
         };
@@ -505,7 +523,7 @@ impl Planner<'_> {
         restored.maintenance = false;
         restored.blocked.clear();
         restored.paused = existing.paused || self.request.name != self.request.original;
-        let release = saved.current.and_then(|number| saved.releases.get(&number));
+        let release = saved.current.and_then(|number| restored.releases.get(&number));
         let number = release.map(|release| {
             let same = existing.releases.iter().rev().find(|(_, own)| *own == release);
             same.map_or_else(|| existing.next_release(), |(number, _)| *number)

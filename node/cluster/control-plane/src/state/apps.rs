@@ -58,6 +58,10 @@ pub struct ReleaseRecord {
     /// The cluster format at the time of its deploy. Since format 18.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<u32>,
+    /// The stores that override the app's own variables without a section, because they did before
+    /// format 21. `None` until then; see [`crate::queries::store_variables`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub legacy_stores: Option<BTreeSet<Role>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -71,7 +75,15 @@ pub struct BuildRecord {
 impl ReleaseRecord {
     /// A release that has not been built.
     pub fn new(digest: Digest, size: u64, manifest: Manifest, created_ms: u64) -> Self {
-        Self { digest, size, manifest, created_ms, builds: BTreeMap::new(), format: None }
+        Self {
+            digest,
+            size,
+            manifest,
+            created_ms,
+            builds: BTreeMap::new(),
+            format: None,
+            legacy_stores: None,
+        }
     }
 
     /// What its processes run in on a platform, the top layer first. Empty if it needs a build

@@ -17,7 +17,8 @@ use rung_bundle::Manifest;
 use rung_bundle::manifest::project::SEALED_PREFIX;
 use rung_control_plane::State;
 use rung_control_plane::queries::bindings::bound_roles;
-use rung_control_plane::queries::passwords::{current_ids, current_name};
+use rung_control_plane::queries::passwords::{current_ids, current_login_name, current_name};
+use rung_control_plane::queries::store_variables::{Binding, STORES};
 use rung_control_plane::state::command::Environment;
 use rung_proto::{Code, Failure, InstanceId, Role};
 
@@ -36,6 +37,8 @@ pub struct Process<'a> {
     pub instance: InstanceId,
     /// The app's password for this role, if it has one.
     pub password: Option<&'a str>,
+    /// The name and the password of `[db] login`.
+    pub login: Option<(&'a str, &'a str)>,
     /// Where it logs in with that password; see [`crate::ClientPorts`].
     pub address: Option<SocketAddr>,
     /// The manifest of its release.
@@ -70,7 +73,8 @@ impl Bindings {
         }
     }
 
-    /// Registers the variables of a role. They override the app's variables of the same names.
+    /// Registers the variables of a role. They override the app's variables of the same names,
+    /// unless the role is a store that is [`Binding::Unbound`] for the release.
     pub fn provide(
         &self,
         role: Role,
@@ -87,7 +91,10 @@ pub struct AppEnvironment<'a> {
     app: &'a str,
     manifest: Option<&'a Manifest>,
     secrets: EnvAnswer,
+    login_password: Option<String>,
     addresses: BTreeMap<Role, SocketAddr>,
+    /// The stores whose variables the release does not get.
+    unbound: Vec<Role>,
 }
 
 impl AppEnvironment<'_> {
@@ -128,12 +135,17 @@ impl AppEnvironment<'_> {
     fn provided(&self, instance: InstanceId, is_wanted: fn(Role) -> bool) -> Environment {
         let mut variables = Environment::new();
         let providers = self.bindings.providers.read().unwrap_or_else(PoisonError::into_inner);
-        for (role, provider) in providers.iter().filter(|(role, _)| is_wanted(**role)) {
+        let bound = providers.iter().filter(|(role, _)| !self.unbound.contains(role));
+        for (role, provider) in bound.filter(|(role, _)| is_wanted(**role)) {
             let password = self.secrets.passwords.get(role).map(String::as_str);
             let provided = provider(Process {
                 app: self.app,
                 instance,
                 password,
+                login: self
+                    .manifest
+                    .and_then(|it| it.db_login.as_deref())
+                    .zip(self.login_password.as_deref()),
                 address: self.addresses.get(role).copied(),
                 manifest: self.manifest,
                 variables: &self.secrets.variables,
@@ -161,9 +173,12 @@ impl Host {
             record.ok_or_else(|| Failure::new(Code::NotFound, format!("there is no app {app}")))?;
         let (roles, version) = (bound_roles(state, app), record.env_version_of(release));
         let is_staged = version != record.env_version;
+        let login = record.releases.get(&release).and_then(|it| it.manifest.db_login.as_ref());
+        let login = login.map(|name| current_login_name(state, app, name));
         let is_current = |secrets: &EnvAnswer| {
             secrets.version == version
                 && secrets.password_ids == current_ids(state, app)
+                && login.iter().flatten().all(|name| secrets.logins.contains_key(name))
                 && roles.iter().all(|role| secrets.passwords.contains_key(role))
         };
         // An app without variables and credentials needs no voter.
@@ -185,20 +200,36 @@ impl Host {
                 .because("no voter returned their current version")
                 .next("check the control group with `ctl status`")
         })?;
-        let manifest = record.releases.get(&release).map(|release| &release.manifest);
+        let release = record.releases.get(&release);
+        let manifest = release.map(|release| &release.manifest);
+        let unbound = Vec::from_iter(STORES.into_iter().filter_map(|store| {
+            let binding = store.binding(release?, &secrets.variables, state);
+            (binding == Binding::Unbound).then_some(store.role)
+        }));
         for (variable, link) in manifest.into_iter().flat_map(Manifest::links) {
             // As with `[env]`, a variable of `ctl env` takes precedence.
             secrets.variables.entry(variable.clone()).or_insert(self.service_url(link)?);
         }
         let (ports, mut addresses) = (&self.offers.client_ports, BTreeMap::new());
-        for &role in secrets.passwords.keys() {
+        for &role in secrets.passwords.keys().filter(|role| !unbound.contains(role)) {
             // Wait for a server that is starting. A credential alone does not start the cache.
             if role != Role::Cache || manifest.is_some_and(|it| it.uses(role)) {
                 let _ = ports.address(role).await;
             }
             addresses.extend(ports.for_process(role)?.map(|address| (role, address)));
         }
-        Ok(AppEnvironment { bindings: &self.bindings, app, manifest, secrets, addresses })
+        // A build runs before the login exists. It must not get the owner's password instead.
+        let login_password = login
+            .map(|name| name.ok().and_then(|it| secrets.logins.remove(&it)).unwrap_or_default());
+        Ok(AppEnvironment {
+            bindings: &self.bindings,
+            app,
+            manifest,
+            secrets,
+            login_password,
+            addresses,
+            unbound,
+        })
     }
 
     async fn fetch_secrets(
@@ -294,7 +325,9 @@ mod tests {
             app: "shop",
             manifest: None,
             secrets,
+            login_password: None,
             addresses: BTreeMap::new(),
+            unbound: Vec::new(),
         };
         assert_eq!(
             json!(environment.for_process(InstanceId(7))),

@@ -55,10 +55,7 @@ impl RedisRole {
         })?;
         host.offers.client_ports.register(&role.port, REDIS_PORT.address(&host.settings));
         host.bindings.provide(Role::Redis, move |process| {
-            // The credential outlives the section, which an app removes to use another server.
-            let is_wanted = process.manifest.is_some_and(|manifest| manifest.redis.is_some());
-            let password = process.password.filter(|_| is_wanted || !process.sets("REDIS_URL"));
-            let login = password.zip(process.address);
+            let login = process.password.zip(process.address);
             Vec::from_iter(login.map(|(it, at)| ("REDIS_URL", requests::url(process.app, it, at))))
         });
         Ok(role)
