@@ -24,6 +24,7 @@ mod codes;
 mod commands;
 mod contexts;
 mod deadline;
+mod deletion;
 mod env_file;
 #[cfg(test)]
 #[allow(dead_code, reason = "shared with other tests")]

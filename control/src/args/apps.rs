@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use rung_proto::Prefix;
 
 use super::ChangeOptions;
+use crate::deletion::Countdown;
 
 #[derive(Subcommand, Debug)]
 pub enum EnvCommand {
@@ -139,10 +140,10 @@ pub enum AppCommand {
     },
     /// Stop an app and remove it with its releases and environment variables
     #[command(
-        after_help = "By default, the app's database, jobs and bucket are retained for a future app of\n\
-        the same name. With --with-data, a second operation deletes them after the app is\n\
-        removed. The database gets a final backup first (see `ctl db rm`); the bucket does\n\
-        not, so save its files with `ctl files cp`.\n\n\
+        after_help = "By default, the app's stores are retained for a future app of the same name.\n\
+        --with-data lists them with their sizes and backups, and deletes them after the\n\
+        app is removed. Only the database gets a final backup (see `ctl db rm`); save\n\
+        the others with `ctl backup setup` or `ctl files cp`.\n\n\
         Examples:\n  \
         ctl app rm photos --dry-run\n  \
         ctl app rm photos\n  \
@@ -151,9 +152,11 @@ pub enum AppCommand {
     Rm {
         /// App name
         app: String,
-        /// Also delete the app's database, its jobs, its volume, and its bucket with all files
+        /// Also delete the app's database, jobs, Redis, volume, and bucket with all files
         #[arg(long)]
         with_data: bool,
+        #[command(flatten)]
+        countdown: Countdown,
         #[command(flatten)]
         options: ChangeOptions,
     },

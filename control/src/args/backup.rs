@@ -8,6 +8,7 @@ use rung_api::ArchiveMoment;
 
 use super::archives::parse_moment;
 use super::{ChangeOptions, Patience};
+use crate::deletion::Countdown;
 use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
@@ -120,6 +121,8 @@ pub struct RestoreArguments {
     /// Restore only the stores that are lost; keep the others, the release and the variables
     #[arg(long, requires = "accept_data_loss", conflicts_with = "name")]
     pub only_lost: bool,
+    #[command(flatten)]
+    pub countdown: Countdown,
     /// Show the plan without applying it; exit 3
     #[arg(long)]
     pub dry_run: bool,

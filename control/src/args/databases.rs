@@ -10,6 +10,7 @@ use super::archives::parse_moment;
 use super::{
     ArchiveArguments, ArchiveCommand, ChangeOptions, Patience, RecoverOptions, TailCommand,
 };
+use crate::deletion::Countdown;
 
 #[derive(Subcommand, Debug)]
 pub enum DbCommand {
@@ -82,7 +83,8 @@ pub enum DbCommand {
         after_help = "A restore replaces the database's contents, so back it up first. A remote ctl\n\
         uploads the file. --archive is local, and makes this node the primary. The\n\
         database is created if it does not exist. Point-in-time recovery includes\n\
-        everything committed up to the target time, by the primary's clock.\n\n\
+        everything committed up to the target time, by the primary's clock. A backup\n\
+        file of the embedded engine returns a PostgreSQL database to that engine.\n\n\
         Examples:\n  \
         ctl db restore photos /var/backups/photos.db --replace\n  \
         ctl db restore photos --archive /mnt/archive/photos \\\n      \
@@ -102,9 +104,14 @@ pub enum DbCommand {
         #[arg(long, value_name = "MOMENT", default_value = "latest", requires = "archive")]
         #[arg(value_parser = parse_moment)]
         at: ArchiveMoment,
+        /// Create the roles that a PostgreSQL dump names, to keep their privileges and policies
+        #[arg(long, conflicts_with = "archive")]
+        keep_roles: bool,
         /// Confirm that the database's current contents will be lost
         #[arg(long, required = true)]
         replace: bool,
+        #[command(flatten)]
+        countdown: Countdown,
     },
     /// Recover a database from its surviving replicas after a majority is permanently lost
     #[command(
@@ -166,6 +173,12 @@ pub enum DbCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Manage further logins of a database on PostgreSQL, such as a read-only one
+    #[command(subcommand)]
+    Login(super::DbLoginCommand),
+    /// Manage the roles of a database on PostgreSQL, for policies and SET ROLE
+    #[command(subcommand)]
+    Role(super::DbRoleCommand),
     /// Change server settings of a database on PostgreSQL
     #[command(
         after_help = "All values are validated before anything changes. The servers reload them, or\n\
@@ -196,6 +209,18 @@ pub enum DbCommand {
         #[arg(long)]
         all: bool,
     },
+    /// Copy an outside PostgreSQL database while it serves, follow it, and switch over
+    #[command(
+        after_help = "The copy follows the source by logical replication, and admits only read-only\n\
+        logins. --finish locks clients out of the source, and makes the copy writable.\n\
+        Do not change the source's schema in between.\n\n\
+        Examples:\n  \
+        ctl db import shop --from postgres://mover@old.example.com/shop --dry-run\n  \
+        ctl db import shop --from postgres://mover@old.example.com/shop --keep-roles\n  \
+        ctl db import shop --status\n  \
+        ctl db import shop --finish"
+    )]
+    Import(super::DbImportArguments),
     /// Migrate a database from the embedded engine to PostgreSQL
     #[command(
         after_help = "The data is copied and verified while the app runs. New transactions then pause\n\
@@ -214,6 +239,9 @@ pub enum DbCommand {
         /// Block clients during the whole copy, for a database that changes too fast to catch up
         #[arg(long, conflicts_with_all = ["dry_run", "if_index"])]
         blocking: bool,
+        /// Move although the app has more connections than PostgreSQL accepts
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -245,6 +273,8 @@ pub enum DbCommand {
         #[arg(long)]
         without_backup: bool,
         #[command(flatten)]
+        countdown: Countdown,
+        #[command(flatten)]
         options: ChangeOptions,
     },
     /// Print the connection URL of a database on this node, including the password
@@ -262,6 +292,9 @@ pub enum DbCommand {
         /// Print the read-only URL, which uses a nearby replica
         #[arg(long)]
         replica: bool,
+        /// Use this login instead of the owner
+        #[arg(long, value_name = "NAME")]
+        login: Option<String>,
         /// Write the CA certificate to this file, and print a URL that requires verified TLS
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
@@ -277,6 +310,9 @@ pub enum DbCommand {
         /// Print the read-only URL, which uses a nearby replica
         #[arg(long)]
         replica: bool,
+        /// Use this login instead of the owner
+        #[arg(long, value_name = "NAME")]
+        login: Option<String>,
         /// Local port [default: any free port]
         #[arg(long)]
         port: Option<u16>,
@@ -292,6 +328,9 @@ pub enum DbCommand {
         /// Open a read-only session on a nearby replica
         #[arg(long)]
         replica: bool,
+        /// Use this login instead of the owner
+        #[arg(long, value_name = "NAME")]
+        login: Option<String>,
         /// Arguments for psql
         #[arg(value_name = "PSQL_ARGUMENT", last = true)]
         arguments: Vec<OsString>,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 
 use super::{ChangeOptions, parse_duration};
+use crate::deletion::Countdown;
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("action").required(true).args(["to", "rollback", "finish"])))]
@@ -31,6 +32,8 @@ pub struct DbUpgradeArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1h")]
     #[arg(conflicts_with = "finish")]
     pub max_pause: Duration,
+    #[command(flatten)]
+    pub countdown: Countdown,
     #[command(flatten)]
     pub options: ChangeOptions,
 }

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::deletion::Countdown;
+
 #[derive(Subcommand, Debug)]
 pub enum FilesCommand {
     /// List the objects in an app's bucket
@@ -27,6 +29,7 @@ pub enum FilesCommand {
         ctl files cp logo.png photos:media/\n  \
         ctl files cp photos:notes.txt -\n  \
         ctl files cp --recursive photos:media ./media\n  \
+        ctl files cp --recursive --sync ./media photos:media\n  \
         ctl files cp --recursive photos: s3://photos \\\n      \
         --endpoint https://s3.example.com --credentials-file s3.env"
     )]
@@ -45,6 +48,8 @@ pub enum FilesCommand {
         /// List the objects without deleting them; exit 3 if there are any
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        countdown: Countdown,
     },
     /// Show the usage, quota and replicas of all buckets, or the size of a prefix
     #[command(after_help = "Examples:\n  ctl files du\n  ctl files du photos:media/")]
@@ -75,6 +80,9 @@ pub struct CopyArguments {
     /// Copy the contents of the folder SOURCE into the folder DESTINATION
     #[arg(short, long)]
     pub recursive: bool,
+    /// Copy only files whose size or modification time differs, and keep that time; deletes nothing
+    #[arg(long)]
+    pub sync: bool,
     /// List the copies without making them; exit 3 if there are any
     #[arg(long)]
     pub dry_run: bool,

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 
 use super::ChangeOptions;
+use crate::deletion::Countdown;
 
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
@@ -23,6 +24,8 @@ pub enum VolumeCommand {
         /// Confirm the deletion of its files
         #[arg(long)]
         accept_data_loss: bool,
+        #[command(flatten)]
+        countdown: Countdown,
         #[command(flatten)]
         options: ChangeOptions,
     },

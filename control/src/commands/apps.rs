@@ -10,6 +10,7 @@ use crate::args::{AppCommand, BlockArguments, ChangeOptions, EnvCommand};
 use crate::client::Client;
 use crate::commands::backup::flush_before_removal;
 use crate::commands::{databases, typos};
+use crate::deletion::Deletion;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::{metrics, overview, text, time};
@@ -105,14 +106,24 @@ async fn remove_with_data(
             return Ok(removed);
         }
         options.if_index = None;
-        if is_flushed {
+    }
+    let back_up = async {
+        if runs && is_flushed {
             // Its processes may have written more before they stopped.
             flush_before_removal(screen, client, &app).await;
         }
-    }
-    let backup = match status.db.iter().any(|shard| shard.database == app) {
-        true => Some(databases::last_backup(client, &app).await?),
-        false => None,
+        match status.db.iter().any(|shard| shard.database == app) {
+            true => databases::last_backup(client, &app).await.map(Some),
+            false => Ok(None),
+        }
+    };
+    let backup = tokio::select! {
+        backup = back_up => backup?,
+        () = mutation::interrupted() => {
+            let what = format!("interrupted; {app} was removed, but its data is retained");
+            let next = "deploy the app again, or repeat the command to delete the data";
+            return Err(Failure::new(Code::Precondition, what).next(next).into());
+        }
     };
     let change = Change::RemoveAppAndData { app, backup };
     match mutation::run(screen, client, change, &options).await {
@@ -155,13 +166,16 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
         }
         AppCommand::Block(arguments) => return block(screen, client, arguments, true).await,
         AppCommand::Unblock(arguments) => return block(screen, client, arguments, false).await,
-        AppCommand::Rm { app, with_data, options } => {
+        AppCommand::Rm { app, with_data, countdown, options } => {
             if !with_data {
                 return mutation::run(screen, client, Change::RemoveApp { app }, &options).await;
             }
             // A deployer removes a preview as its expiry does, without a final backup.
-            if options.dry_run || !is_admin(client).await? {
-                let change = Change::RemoveAppAndData { app, backup: None };
+            let has_final_backup = is_admin(client).await?;
+            let change = Change::RemoveAppAndData { app: app.clone(), backup: None };
+            let deletion = Deletion::App { name: &app, has_final_backup };
+            countdown.before(screen, client, deletion, &change, &options).await?;
+            if options.dry_run || !has_final_backup {
                 return mutation::run(screen, client, change, &options).await;
             }
             return remove_with_data(screen, client, app, options).await;

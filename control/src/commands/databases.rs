@@ -1,6 +1,8 @@
 //! Databases.
 
+mod import;
 mod remote;
+mod roles;
 mod settings;
 mod shell;
 mod terminate;
@@ -18,6 +20,7 @@ use super::db_recover;
 use crate::args::{ArchiveCommand, DbCommand};
 use crate::client::Client;
 use crate::commands::{archives, move_engine, scrub};
+use crate::deletion::Deletion;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
@@ -74,11 +77,16 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::Archive { look: None, setting } => {
             return archives::change(screen, client, setting).await;
         }
-        DbCommand::Restore { database, file, archive, at, replace: _ } => {
-            let report = match client.is_remote() {
-                true => Box::pin(remote::restore(screen, client, &database, file)).await?,
-                false => restore(screen, client, &database, file, archive, at).await?,
+        DbCommand::Restore { database, file, archive, at, keep_roles, replace: _, countdown } => {
+            countdown.run(screen, client, Deletion::DatabaseRestore(&database), false).await;
+            let load = async |name: &str| match client.is_remote() {
+                true => {
+                    Box::pin(remote::restore(screen, client, name, file.clone(), keep_roles)).await
+                }
+                false => restore(screen, client, name, file.clone(), archive, at, keep_roles).await,
             };
+            let restoring = move_engine::restore(screen, client, &database, file.as_deref(), load);
+            let report = Box::pin(restoring).await?;
             screen.show(
                 &report,
                 |report| vec![report.done.position.clone()],
@@ -88,6 +96,9 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             );
             for skipped in &report.skipped {
                 screen.note(&format!("skipped {}", clean(skipped)));
+            }
+            for warning in &report.warnings {
+                screen.note(&format!("\nwarning: {}", clean(warning)));
             }
             if let Some((position, at_ms)) = report.done.from_archive {
                 let at = time::long(at_ms);
@@ -117,6 +128,8 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         }
         DbCommand::Recover(wanted) => return db_recover::recover(screen, client, wanted).await,
         DbCommand::Tail(command) => return db_recover::tail(screen, client, command).await,
+        DbCommand::Login(command) => return Box::pin(roles::login(screen, client, command)).await,
+        DbCommand::Role(command) => return Box::pin(roles::role(screen, client, command)).await,
         DbCommand::Set { database, settings, reset, options } => {
             return settings::change(screen, client, database, settings, reset, &options).await;
         }
@@ -139,7 +152,10 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             };
             return mutation::run(screen, client, change, &options).await;
         }
-        DbCommand::Rm { name, without_backup, options } => {
+        DbCommand::Rm { name, without_backup, countdown, options } => {
+            let change = Change::RemoveDatabase { name: name.clone(), backup: None };
+            let deletion = Deletion::Database { name: &name, has_final_backup: !without_backup };
+            countdown.before(screen, client, deletion, &change, &options).await?;
             let backup = match without_backup || options.dry_run {
                 true => None,
                 false => {
@@ -150,25 +166,28 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             let change = Change::RemoveDatabase { name, backup };
             return mutation::run(screen, client, change, &options).await;
         }
-        DbCommand::MoveEngine { database, to, blocking, options } => {
-            return move_engine::run(screen, client, &database, to, blocking, options).await;
+        DbCommand::MoveEngine { database, to, blocking, force, options } => {
+            return move_engine::run(screen, client, &database, to, blocking, force, options).await;
+        }
+        DbCommand::Import(arguments) => {
+            return Box::pin(import::run(screen, client, arguments)).await;
         }
         DbCommand::Upgrade(arguments) => return upgrade::run(screen, client, arguments).await,
-        DbCommand::Shell { database, replica, arguments } => {
-            let urls = urls(client, database).await?;
+        DbCommand::Shell { database, replica, login, arguments } => {
+            let urls = urls(client, database, login).await?;
             let url = if replica { &urls.replica_url } else { &urls.url };
             if client.is_remote() {
                 return Box::pin(remote::psql(client, url, &arguments)).await;
             }
             return Err(shell::exec(url, &arguments).into());
         }
-        DbCommand::Connect { database, replica, port } => {
-            let urls = urls(client, database).await?;
+        DbCommand::Connect { database, replica, login, port } => {
+            let urls = urls(client, database, login).await?;
             let url = if replica { &urls.replica_url } else { &urls.url };
             return Box::pin(remote::connect(screen, client, url, port.unwrap_or(0))).await;
         }
-        DbCommand::Url { database, replica, ca } => {
-            let urls = urls(client, database).await?;
+        DbCommand::Url { database, replica, login, ca } => {
+            let urls = urls(client, database, login).await?;
             let url = match &ca {
                 None if replica => urls.replica_url.clone(),
                 None => urls.url.clone(),
@@ -191,6 +210,7 @@ async fn restore(
     file: Option<PathBuf>,
     archive: Option<PathBuf>,
     at: ArchiveMoment,
+    keep_roles: bool,
 ) -> Result<RestoreReport, Trouble> {
     let backup = archive.clone().or(file.clone()).unwrap_or_default();
     archives::ensure(screen, client, database, &backup).await?;
@@ -203,17 +223,23 @@ async fn restore(
         }
         None => {
             let request = BackupRequest { path: Some(absolute(&file.unwrap_or_default())?) };
-            client.long_change(&format!("{path}restore"), &request).await?
+            let action = if keep_roles { "restore-with-roles" } else { "restore" };
+            client.long_change(&format!("{path}{action}"), &request).await?
         }
     })
 }
 
-async fn urls(client: &Client, database: Option<String>) -> Result<DatabaseUrl, Failure> {
+async fn urls(
+    client: &Client,
+    database: Option<String>,
+    login: Option<String>,
+) -> Result<DatabaseUrl, Failure> {
     let database = match database {
         Some(database) => database,
         None => the_only_one(client).await?,
     };
-    client.get(&format!("/api/v1/databases/{}/url", encode(&database))).await
+    let login = login.map(|name| format!("/{}", encode(&name))).unwrap_or_default();
+    client.get(&format!("/api/v1/databases/{}/url{login}", encode(&database))).await
 }
 
 /// Where the backup is that is made before a database goes. One that cannot be backed up here

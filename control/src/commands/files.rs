@@ -3,6 +3,7 @@
 mod copy;
 mod local;
 mod location;
+mod sync;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use serde::Serialize;
 use self::location::{BUCKETS, Remote, access};
 use crate::args::FilesCommand;
 use crate::client::Client;
+use crate::deletion::Deletion;
 use crate::output::{Exit, Format, Screen, Trouble};
 use crate::render::files::{amount, buckets, escape, row};
 use crate::render::text::bytes;
@@ -26,6 +28,9 @@ struct Summary {
     objects: u64,
     bytes: u64,
     skipped: u64,
+    /// Counted only with `--sync`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unchanged: Option<u64>,
     dry_run: bool,
     /// Filled only by a dry run with `-o json`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -63,7 +68,8 @@ impl Summary {
             let verb = if self.dry_run { planned } else { done };
             let skipped = Some(self.skipped).filter(|count| *count > 0);
             let skipped = skipped.map(|count| format!("; skipped {count}")).unwrap_or_default();
-            screen.note(&format!("{verb} {}{skipped}", amount(self.objects, self.bytes)));
+            let same = self.unchanged.map(|it| format!("; {it} unchanged")).unwrap_or_default();
+            screen.note(&format!("{verb} {}{same}{skipped}", amount(self.objects, self.bytes)));
         }
         if self.dry_run && self.objects > 0 {
             return Exit::PlanHasChanges;
@@ -80,12 +86,16 @@ pub async fn run(screen: &Screen, client: &Client, command: FilesCommand) -> Res
         FilesCommand::Cp(arguments) => {
             return Ok(Box::pin(copy::run(screen, client, arguments)).await?);
         }
-        FilesCommand::Rm { location, recursive, dry_run } => {
+        FilesCommand::Rm { location, recursive, dry_run, countdown } => {
             if !location.contains(':') {
                 let failure = Failure::new(Code::Usage, "expected APP:KEY");
                 return Err(failure.next("to empty a bucket, specify APP: and --recursive").into());
             }
             let remote = Remote::of_app(client, &location).await?;
+            if recursive && remote.key.is_empty() {
+                let deletion = Deletion::BucketContents(remote.bucket.trim_end_matches(':'));
+                countdown.run(screen, client, deletion, dry_run).await;
+            }
             let summary = remove(screen, remote, recursive, dry_run).await?;
             return Ok(summary.report(screen, ["would delete", "deleted"]));
         }

@@ -6,6 +6,7 @@ use rung_proto::{Code, Failure};
 use crate::args::RestoreArguments;
 use crate::client::Client;
 use crate::deadline::Deadline;
+use crate::deletion::Deletion;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::clean;
@@ -27,6 +28,11 @@ pub async fn run(
             return Err(failure.into());
         }
     };
+    if args.accept_data_loss {
+        let name = args.name.as_ref().unwrap_or(&args.app);
+        let deletion = Deletion::AppRestore { name, only_lost: args.only_lost };
+        args.countdown.run(screen, client, deletion, args.dry_run).await;
+    }
     let request = AppRestoreRequest {
         app: args.app,
         at_ms,

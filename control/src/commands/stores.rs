@@ -5,6 +5,7 @@ use rung_proto::{Code, Failure};
 
 use crate::args::VolumeCommand;
 use crate::client::Client;
+use crate::deletion::Deletion;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
@@ -30,8 +31,9 @@ pub async fn volume(
     let app = match command {
         VolumeCommand::Ls => None,
         VolumeCommand::Show { app } => Some(app),
-        VolumeCommand::Rm { app, accept_data_loss, options } => {
-            let change = Change::RemoveVolume { app, accept_data_loss };
+        VolumeCommand::Rm { app, accept_data_loss, countdown, options } => {
+            let change = Change::RemoveVolume { app: app.clone(), accept_data_loss };
+            countdown.before(screen, client, Deletion::Volume(&app), &change, &options).await?;
             return mutation::run(screen, client, change, &options).await;
         }
     };

@@ -6,6 +6,7 @@ use rung_api::{Change, DatabaseUpgrade};
 
 use crate::args::DbUpgradeArguments;
 use crate::client::Client;
+use crate::deletion::Deletion;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 
@@ -22,5 +23,10 @@ pub async fn run(
         None if rollback => DatabaseUpgrade::Rollback { accept_data_loss, keep_ms, max_pause_ms },
         None => DatabaseUpgrade::Finish,
     };
-    mutation::run(screen, client, Change::UpgradeDatabase { database, change }, &options).await
+    let change = Change::UpgradeDatabase { database: database.clone(), change };
+    if arguments.finish {
+        let deletion = Deletion::RetainedVersion(&database);
+        arguments.countdown.before(screen, client, deletion, &change, &options).await?;
+    }
+    mutation::run(screen, client, change, &options).await
 }
