@@ -11,6 +11,8 @@ mod certificates;
 mod dashboard;
 mod data_centers;
 mod databases;
+mod db_import;
+mod db_roles;
 mod db_upgrade;
 mod deploy;
 mod dns;
@@ -47,6 +49,8 @@ pub use self::certificates::CertCommand;
 pub use self::dashboard::DashboardArguments;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
 pub use self::databases::DbCommand;
+pub use self::db_import::DbImportArguments;
+pub use self::db_roles::{DbLoginCommand, DbRoleCommand, DbRoleName, NewDbRole};
 pub use self::db_upgrade::DbUpgradeArguments;
 pub use self::deploy::{DeployArguments, UnsavedOptions, Variant};
 pub use self::dns::{DnsCommand, DnsImport};
@@ -57,7 +61,7 @@ pub use self::logs::{LogTime, LogsArguments};
 pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
-pub use self::redis::RedisCommand;
+pub use self::redis::{RedisCommand, RedisCopyArguments};
 pub use self::runs::{CronCommand, OpCommand, RunArguments};
 pub use self::scaled::{Count, PoolSize, RebalanceSetting, Scaled};
 pub use self::secondaries::{AddSecondary, SecondaryCommand};
@@ -108,7 +112,7 @@ Files, queues and caches:
   files        List, copy and delete the objects in apps' buckets
   queue        Inspect and manage job queues
   cache        Inspect and manage caches
-  redis        Inspect apps' durable Redis
+  redis        Inspect and copy apps' durable Redis
   volume       List and delete volumes
 
 Backups:
@@ -348,7 +352,7 @@ pub enum Command {
     /// List, copy and delete the objects in apps' buckets
     #[command(subcommand)]
     Files(FilesCommand),
-    /// Inspect apps' durable Redis
+    /// Inspect and copy apps' durable Redis
     #[command(subcommand)]
     Redis(RedisCommand),
     /// List and delete volumes

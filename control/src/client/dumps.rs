@@ -56,8 +56,9 @@ impl Client {
         database: &str,
         file: File,
         size: u64,
+        keep_roles: bool,
     ) -> Result<RestoreReport, Failure> {
-        self.exchange(Kind::LongChange, Method::PUT, &path(database), Payload::file(file, size))
-            .await
+        let path = path(database) + if keep_roles { "/with-roles" } else { "" };
+        self.exchange(Kind::LongChange, Method::PUT, &path, Payload::file(file, size)).await
     }
 }

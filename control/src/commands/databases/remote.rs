@@ -66,6 +66,7 @@ pub async fn restore(
     client: &Client,
     database: &str,
     path: Option<PathBuf>,
+    keep_roles: bool,
 ) -> Result<RestoreReport, Trouble> {
     let path = path.ok_or_else(|| {
         Failure::new(Code::Forbidden, "--archive is not available remotely")
@@ -87,7 +88,7 @@ pub async fn restore(
         Ok(sent) if sent < size => meter::fraction("uploading", sent, size),
         _ => "restoring".to_owned(),
     };
-    Ok(meter::show(screen, client.restore_backup(database, file, size), status).await?)
+    Ok(meter::show(screen, client.restore_backup(database, file, size, keep_roles), status).await?)
 }
 
 /// Opens a tunnel to the database of a URL, and returns the URL through that tunnel.

@@ -257,6 +257,12 @@ pub enum Change {
         #[serde(default)]
         reset: Vec<String>,
     },
+    /// Changes a login or a role of a database on PostgreSQL.
+    DatabaseRole {
+        database: String,
+        name: String,
+        change: crate::RoleChange,
+    },
     /// Changes the major version of a database on PostgreSQL.
     UpgradeDatabase {
         database: String,

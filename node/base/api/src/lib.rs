@@ -18,9 +18,13 @@
 //! | `GET /api/v1/doctor` | a list of [`Finding`] |
 //! | `GET /api/v1/apps/A/env` | a list of [`EnvName`] |
 //! | `GET /api/v1/databases/D/url` | a [`DatabaseUrl`] |
+//! | `GET /api/v1/databases/D/url/LOGIN` | the same for a further login |
+//! | `GET /api/v1/databases/D/roles` | a list of [`DatabaseRole`] |
 //! | `GET /api/v1/databases/D/settings` | a list of [`DatabaseSetting`] |
 //! | `POST /api/v1/databases/D/backup` with a [`BackupRequest`] | [`BackupDone`] |
 //! | `POST /api/v1/databases/D/restore` with a [`BackupRequest`] | [`RestoreReport`] |
+//! | `GET /api/v1/databases/D/move` | a list of [`Finding`]: the risks of a move |
+//! | `POST /api/v1/databases/D/restore-with-roles` | the same, and creates the roles of the dump |
 //! | `POST /api/v1/databases/D/move` with a [`MoveRequest`] | [`MoveDone`] |
 //! | `POST /api/v1/databases/D/restore-archive` with an [`ArchiveRestore`] | [`RestoreDone`] |
 //! | `POST /api/v1/databases/D/scrub` with a [`ScrubRequested`] | [`ScrubStarted`] |
@@ -100,16 +104,19 @@ mod certificates;
 mod changes;
 mod chaos;
 mod cron;
+mod database_roles;
 mod databases;
 mod dns;
 mod files;
 mod geo;
 mod history;
+pub mod import;
 mod logs;
 mod metrics;
 mod operators;
 pub mod page;
 mod postgres;
+pub mod probation;
 mod queues;
 mod redis;
 mod releases;
@@ -156,6 +163,7 @@ pub use certificates::{
 pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent, DataGuard, Rebalance};
 pub use chaos::{ChaosDone, Fault, FaultRequest};
 pub use cron::{CronJob, FinishedRun};
+pub use database_roles::{DatabaseRole, RoleAccess, RoleChange, RoleNameError};
 pub use databases::{
     BackupDone, BackupRequest, DatabaseReplica, DatabaseShard, DatabaseTop, DatabaseUrl, Engine,
     HotKey, HotKeys, MoveDone, MoveRequest, ReplicaReads, RestoreDone, SlowStatement, SqlNode,

@@ -84,6 +84,9 @@ pub struct Manifest {
     /// The database it uses, if it asks for one.
     #[serde(default)]
     pub db: Option<Db>,
+    /// `[db] login`: the login of its processes. The release command always connects as the owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub db_login: Option<String>,
     /// Its cache, if it asks for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
@@ -241,7 +244,9 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.db_login.is_some() => rung_api::DatabaseRole::FORMAT,
             _ if self.has_static_rules_or_image() => 21,
+            _ if self.workers.values().any(|it| it.auto_rollback.is_some()) => 21,
             _ if web.port_check => rung_api::page::FORMAT,
             _ if self.backlogs().next().is_some() => rung_api::backlog::FORMAT,
             _ if self.project.is_some() => project::Project::FORMAT,
@@ -468,6 +473,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let env_required = random::take_required(reader, &mut raw.env)?;
     let (env, env_refs) = env::env(reader, raw.env)?;
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
+    let db_login =
+        raw.db.as_ref().map_or(Ok(None), |db| db::login_of(reader, db, raw.name.get_ref()))?;
     let db = raw.db.map(|db| {
         db::db_of(&db, db::limits_of(reader, &db)?).map_err(|(offset, message)| at(offset, message))
     });
@@ -489,6 +496,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         services: raw.services.map(|raw| services::links(reader, &raw)).transpose()?,
         ttl_ms: reader.lifetime(&raw.expires)?,
         db: db.transpose()?,
+        db_login,
         cache: raw.cache.map(|raw| cache::cache(text, raw)).transpose()?,
         redis: raw.redis.map(|raw| redis::redis(reader, &raw)).transpose()?,
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,

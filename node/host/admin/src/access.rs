@@ -126,6 +126,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::CreateDatabaseOn { .. }
         | Change::CreatePostgresDatabase { .. }
         | Change::ConfigureDatabase { .. }
+        | Change::DatabaseRole { .. }
         | Change::UpgradeDatabase { .. }
         | Change::RemoveDatabase { .. }
         | Change::RemoveVolume { .. }

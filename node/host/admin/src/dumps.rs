@@ -67,6 +67,7 @@ async fn write(
 pub async fn restore(
     shared: &Shared,
     database: String,
+    action: &'static str,
     mut body: Incoming,
 ) -> Result<Reply, Failure> {
     let upload = match receive(shared, &mut body).await {
@@ -77,9 +78,9 @@ pub async fn restore(
             return Err(Failure { what, ..failure });
         }
     };
-    let work = |backend: Arc<dyn Backend>| async move {
+    let work = move |backend: Arc<dyn Backend>| async move {
         let upload = upload;
-        call(&*backend, database, "restore", upload.path()).await
+        call(&*backend, database, action, upload.path()).await
     };
     Ok(respond::written_json(run_change(shared, shared.config.limits.backup, work).await?))
 }

@@ -112,10 +112,10 @@ async fn route(
         }
         ("POST", ["recover"]) => recover(shared, caller, body).await,
         ("GET", ["databases"]) => look(shared, Role::Db, &[], Bytes::new()).await,
-        ("GET", ["databases", about @ ..]) if allowed(path) == Some("GET") => {
+        ("GET", ["databases", about @ ..]) if permits(path, "GET") => {
             look(shared, Role::Db, about, Bytes::new()).await
         }
-        ("POST", ["databases", about @ ..]) if allowed(path) == Some("POST") => {
+        ("POST", ["databases", about @ ..]) if permits(path, "POST") => {
             act(shared, caller, Role::Db, about, body).await
         }
         ("POST", ["archives"]) => {
@@ -130,7 +130,12 @@ async fn route(
             act(shared, caller, role_named(role)?, about, body).await
         }
         ("POST", ["dumps", database]) => dumps::download(shared, segment(database)?).await,
-        ("PUT", ["dumps", database]) => dumps::restore(shared, segment(database)?, body).await,
+        ("PUT", ["dumps", database]) => {
+            dumps::restore(shared, segment(database)?, "restore", body).await
+        }
+        ("PUT", ["dumps", database, "with-roles"]) => {
+            dumps::restore(shared, segment(database)?, "restore-with-roles", body).await
+        }
         ("GET", ["operators"]) => {
             Ok(respond::json(&ask(shared, shared.backend.operators()).await?))
         }
@@ -149,20 +154,22 @@ async fn route(
 fn allowed(path: &[&str]) -> Option<&'static str> {
     Some(match path {
         ["operations"] => "GET, POST",
-        ["tokens"] => "GET, POST",
+        ["tokens"] | ["databases", _, "move"] => "GET, POST",
         ["status" | "events" | "top" | "logs" | "audit" | "doctor" | "databases"] => "GET",
         ["operations", _]
         | ["apps", _, "env"]
         | ["databases", _, "url" | "tails" | "shards" | "metrics" | "settings"] => "GET",
-        ["databases", _, "backup" | "restore" | "restore-archive" | "move" | "scrub"]
+        ["databases", _, "backup" | "restore" | "restore-archive" | "scrub"]
         | ["databases", _, "tails", "replay"]
-        | ["databases", _, "terminate"]
+        | ["databases", _, "terminate" | "restore-with-roles"]
         | ["databases", _, "shards", "tables" | "locate" | "rehearse"]
         | ["archives" | "recover" | "chaos"] => "POST",
         ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
         ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
         ["idempotency-key" | "operators" | "history" | "capacity" | "routes"] => "GET",
         ["logs", "search"] => "GET",
+        ["databases", _, "roles"] | ["databases", _, "url", _] => "GET",
+        ["dumps", _, "with-roles"] => "PUT",
         ["dumps", _] => "POST, PUT",
         ["changes", _] | ["changes", _, "retry"] => "POST",
         ["tokens", _] => "DELETE",
@@ -171,6 +178,10 @@ fn allowed(path: &[&str]) -> Option<&'static str> {
         ["roles", _, ..] => "GET, POST",
         _ => return None,
     })
+}
+
+fn permits(path: &[&str], method: &str) -> bool {
+    allowed(path).is_some_and(|methods| methods.contains(method))
 }
 
 pub fn segment(text: &str) -> Result<String, Failure> {

@@ -69,7 +69,8 @@ impl Engines {
         if login.user.is_of(&database) {
             self.wait_for_place(&database).await;
         }
-        if postgres.borrow().contains_key(&database) {
+        // The embedded engine has no privileges, so a further login must never reach it.
+        if login.further.is_some() || postgres.borrow().contains_key(&database) {
             return rung_postgres_proxy::admit(self.proxy.clone(), login).await;
         }
         let moved = Box::pin(async move {

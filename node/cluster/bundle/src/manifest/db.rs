@@ -1,6 +1,6 @@
 //! `[db]`: the app's database.
 
-use rung_api::{Engine, Locale};
+use rung_api::{DatabaseRole, Engine, Locale};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
@@ -71,6 +71,7 @@ pub(super) struct RawDb {
     replicas: Option<Spanned<u32>>,
     engine: Option<Spanned<String>>,
     locale: Option<Spanned<String>>,
+    login: Option<Spanned<String>>,
     pool: Option<Spanned<String>>,
     pool_size: Option<Spanned<u16>>,
     reads: Option<Spanned<String>>,
@@ -91,6 +92,21 @@ pub(super) fn limits_of(reader: Reader<'_>, raw: &RawDb) -> Result<ResourceLimit
     reader.optional(&raw.memory, |_| check("memory", has_memory, "\"128MB\""))?;
     reader.optional(&raw.cpu, |_| check("cpu", parsed.millicpus >= Some(MIN_MILLICPUS), "0.1"))?;
     Ok(parsed)
+}
+
+pub(super) fn login_of(
+    reader: Reader<'_>,
+    raw: &RawDb,
+    app: &str,
+) -> Result<Option<String>, ManifestError> {
+    let engine = raw.engine.as_ref().and_then(|engine| engine.get_ref().parse::<Engine>().ok());
+    reader.optional(&raw.login, |name| {
+        if engine != Some(Engine::Postgres) {
+            return Err("a login needs engine = \"postgres\"".to_owned());
+        }
+        DatabaseRole::check_login_name(name, app).map_err(|error| error.to_string())?;
+        Ok(name.to_owned())
+    })
 }
 
 /// An error has the offset of the invalid value.

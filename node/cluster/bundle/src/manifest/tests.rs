@@ -141,6 +141,7 @@ fn workers_are_read_with_their_defaults() {
         instances,
         target_wait_ms,
         drain_timeout_ms,
+        auto_rollback: None,
         strategy: Strategy::Rolling,
         limits: ResourceLimits::NONE,
     };
@@ -218,6 +219,19 @@ fn a_consistency_level_needs_format_19() {
         assert_eq!((manifest.db.unwrap().consistency, manifest.format()), (Some(level), 19));
     }
     assert!(error_of(&with("strong")).message.contains("prefer-current"));
+}
+
+#[test]
+fn a_login_needs_postgresql_and_format_21() {
+    let with = |name: &str| format!("{HELLO}[db]\nengine = 'postgres'\nlogin = '{name}'\n");
+    assert_eq!(parse_manifest(&with("web")).unwrap().format(), 21);
+    for (text, expected) in [
+        (with("rung_node"), "reserved"),
+        (with("a@b"), "only letters"),
+        (with("web").replace("postgres", "embedded"), "needs engine"),
+    ] {
+        assert!(error_of(&text).message.contains(expected), "{text}");
+    }
 }
 
 #[test]

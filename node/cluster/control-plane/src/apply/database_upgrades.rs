@@ -80,7 +80,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// The password, the archive and the folder of the off-site backups stay with the name.
+    /// The passwords, the archive and the folder of the off-site backups stay with the name.
     fn switch(
         &mut self,
         active: &mut DatabaseRecord,
@@ -92,6 +92,7 @@ impl Attempt<'_> {
         self.put(Update::Database(other.name.clone(), None));
         std::mem::swap(&mut active.shards, &mut other.shards);
         std::mem::swap(&mut active.postgres, &mut other.postgres);
+        active.postgres.logins = std::mem::take(&mut other.postgres.logins);
         let expires_ms = self.proposal.at_ms.saturating_add(keep_ms);
         active.postgres.expires_ms = None;
         other.name = inactive_name(&active.name, from);

@@ -35,6 +35,10 @@ impl Attempt<'_> {
                 self.remove_database(&record);
                 self.put(Update::Database(by.clone(), None));
                 let DatabaseRecord { name, created_ms, verifier, replica_count, .. } = record;
+                // It names the folder of the off-site backups, and the one from before the move
+                // to PostgreSQL has the log of another replication group.
+                let is_return = next.kind == StoreKind::Database;
+                let created_ms = if is_return { next.created_ms } else { created_ms };
                 record = DatabaseRecord { name, created_ms, verifier, replica_count, ..next };
             }
             DatabaseCommand::Found { shard, node } => {
@@ -98,7 +102,13 @@ impl Attempt<'_> {
                 record.postgres.settings.clone_from(settings);
                 record.postgres.revision += 1;
             }
+            DatabaseCommand::SetLogin { name, login } => {
+                record.postgres.logins.remove(name);
+                record.postgres.logins.extend(login.clone().map(|it| (name.clone(), it)));
+                record.postgres.logins_index = Some(self.index);
+            }
             DatabaseCommand::Upgrade(command) => self.upgrade_database(&mut record, *command)?,
+            DatabaseCommand::SetImport(import) => self.set_import(&mut record, import)?,
             DatabaseCommand::Citus(command) => command.apply(&mut record.postgres),
             DatabaseCommand::Staging(command) => self.stage_restore(&mut record, command)?,
             DatabaseCommand::Prefer { shard, node } => find(&mut record, *shard)?.preferred = *node,

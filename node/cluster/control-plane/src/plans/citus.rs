@@ -152,6 +152,14 @@ impl Planner<'_> {
             )
             .next(format!("run `ctl db upgrade {name} --finish`")));
         }
+        if !database.postgres.logins.is_empty() {
+            return Err(Failure::new(Code::Precondition, format!("{name} has further logins"))
+                .because("a sharded database has only its owner")
+                .next(format!("remove those that `ctl db role ls {name}` lists")));
+        }
+        if !database.postgres.citus_confirmed && state.format >= CitusJob::CheckRoles.format() {
+            self.job("check that it has no further roles", CitusJob::CheckRoles);
+        }
         let version = self.version(pinned)?;
         if database.postgres.citus.as_ref() != Some(&version) || !database.postgres.citus_confirmed
         {

@@ -21,7 +21,7 @@ use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
 const MAX_SOURCE_CHARS: usize = 256;
 
 pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<Planned, Failure> {
-    let Prepared { release, env, verifiers, executions, adopt, guard, .. } = prepared;
+    let Prepared { release, env, verifiers, logins, executions, adopt, guard, .. } = prepared;
     let mut release =
         release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
     crate::queries::services::resolve_links(&mut release.manifest, state)?;
@@ -62,6 +62,9 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
     }
     steps.extend(waits);
+    steps.extend(super::database_roles::deploy_steps(manifest, &logins, state)?);
+    let mut subjects = vec![app_subject(&app)];
+    subjects.extend((!logins.is_empty()).then(|| databases::database_subject(&app)));
     steps.extend(warnings.iter().map(|it| apply(format!("warning: {it}"), Vec::new())));
     if let Some((name, note)) = crate::queries::sandbox::check(manifest, state, view)? {
         steps.insert(0, apply(name, vec![note]));
@@ -99,6 +102,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if let Some(existing) = existing {
         crate::decisions::rollout::add_steps(&mut steps, existing, (number, manifest), state);
     }
+    crate::decisions::rollout::probation::add_steps(&mut steps, (number, manifest), state);
     steps.extend(databases::vote_step(new_stores, state));
     let mut compensation = compensation(existing, manifest, number, drain, state);
     if let Some(app @ AppRecord { current: Some(current), .. }) = adopting {
@@ -124,7 +128,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         kind: "deploy".to_owned(),
         summary: format!("deploy {app} release {number}"),
         result: format!("{app} runs release {number}"),
-        subjects: vec![app_subject(&app)],
+        subjects,
         initial,
         steps,
         compensation,

@@ -6,12 +6,14 @@
 use rung_proto::{Code, Failure};
 
 use super::apps::{Order, drain_ms, refuse_without_hosts, roll_out};
+use super::database_roles::set_login;
 use super::{Planned, Prepared, STEP_MS, databases, drain_step_ms, find_app};
 use crate::queries::bindings::credential_name;
 use crate::queries::passwords;
 use crate::queries::view::View;
 use crate::state::State;
 use crate::state::command::Command;
+use crate::state::logins::LoginRecord;
 use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
 
 /// Bounds the passwords that unfinished rotations leave behind.
@@ -25,7 +27,7 @@ pub(super) fn rotate(
     view: &View,
 ) -> Result<Planned, Failure> {
     let (record, app) = (find_app(name, state)?, || name.to_owned());
-    let Prepared { verifiers: new, env, .. } = prepared;
+    let Prepared { verifiers: new, logins, env, .. } = prepared;
     if new.is_empty() {
         return Ok(None);
     }
@@ -34,28 +36,36 @@ pub(super) fn rotate(
     }
     let (sealed, names) =
         env.ok_or_else(|| Failure::new(Code::Internal, "the variables were not prepared"))?;
-    let (mut accepted, mut issued) = (new.clone(), new.clone());
     let mut subjects = vec![app_subject(name)];
-    for (&role, new) in &new {
-        let old = bounded(passwords::verifier(state, role, name).unwrap_or(new));
-        accepted.insert(role, format!("{old} {new}"));
-        issued.insert(role, format!("{new} {old}"));
-        subjects.push(databases::database_subject(&credential_name(role, name)));
-    }
-    let replace = |verifiers| Command::ReplaceVerifiers { app: app(), verifiers };
+    subjects
+        .extend(new.keys().map(|role| databases::database_subject(&credential_name(*role, name))));
+    let replace = |combine: fn(&str, &str) -> String| {
+        let mut verifiers = new.clone();
+        for (role, new) in &mut verifiers {
+            *new = combine(&bounded(passwords::verifier(state, *role, name).unwrap_or(new)), new);
+        }
+        let mut commands = vec![Command::ReplaceVerifiers { app: app(), verifiers }];
+        for (login, new) in &logins {
+            let old = bounded(&state.login(name, login).unwrap_or(new).verifier);
+            let record = LoginRecord { verifier: combine(&old, &new.verifier), ..*new };
+            commands.push(set_login(name, login, Some(&record)));
+        }
+        commands
+    };
     let apply = |what: &str, commands| StepRecord::new(what, Work::Apply(commands), STEP_MS);
     let wait = |what: &str| StepRecord::new(what, Work::PasswordsApplied { app: app() }, STEP_MS);
     // A new version of the variables replaces every instance.
-    let restart = Command::SetEnv { app: app(), sealed, names };
+    let mut restart = replace(|old, new| format!("{new} {old}"));
+    restart.push(Command::SetEnv { app: app(), sealed, names });
     let mut steps = vec![
         wait("wait for all nodes to accept the new passwords"),
-        apply("restart with the new passwords", vec![replace(issued), restart]),
+        apply("restart with the new passwords", restart),
     ];
     steps.extend(roll_out(name, None, ("", Order::Forth), drain_ms(record), state));
     let unused = Work::OldPasswordsUnused { app: app() };
     steps.extend([
         StepRecord::new("wait for runs with the old passwords", unused, drain_step_ms(state)),
-        apply("revoke the old passwords", vec![replace(new)]),
+        apply("revoke the old passwords", replace(|_, new| new.to_owned())),
         wait("wait for all nodes to refuse them"),
     ]);
     Ok(Some(NewOperation {
@@ -63,7 +73,7 @@ pub(super) fn rotate(
         summary: format!("rotate the passwords of {name}"),
         result: format!("the passwords of {name} were replaced"),
         subjects,
-        initial: vec![replace(accepted)],
+        initial: replace(|old, new| format!("{old} {new}")),
         steps,
         compensation: Vec::new(),
     }))

@@ -5,7 +5,7 @@
 //! the password is derived. Entries from before
 //! [`crate::state::passwords::FORMAT`] have none.
 
-use rung_proto::Role;
+use rung_proto::{Code, Failure, Role};
 
 use crate::queries::bindings::{bound_roles, credential_name};
 use crate::queries::progress::Progress;
@@ -37,6 +37,23 @@ pub fn current_name(state: &State, role: Role, owner: &str) -> String {
     credential_name(role, owner) + current_id(state, role, owner)
 }
 
+/// The name from which the password of a database's further login is derived.
+pub fn login_name(database: &str, login: &str, id: &str) -> String {
+    format!("login/{database}/{login}{id}")
+}
+
+/// The same for its current password.
+///
+/// # Errors
+/// When there is no such login.
+pub fn current_login_name(state: &State, database: &str, login: &str) -> Result<String, Failure> {
+    let record = state.login(database, login).ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("{database} has no login {login}"))
+            .next(format!("`ctl db login add {database} {login}` creates it"))
+    })?;
+    Ok(login_name(database, login, ids(&record.verifier).next().unwrap_or_default()))
+}
+
 /// The IDs of those current passwords of an app that have one.
 pub fn current_ids(state: &State, app: &str) -> ByRole {
     let each = Role::ALL.into_iter().map(|role| (role, current_id(state, role, app).to_owned()));
@@ -65,7 +82,11 @@ pub fn warnings(state: &State) -> impl Iterator<Item = String> {
 }
 
 pub(crate) fn applied(app: &str, state: &State, view: &View) -> Progress {
-    let index = last_change(app, state).map_or(0, |change| change.index);
+    reached(last_change(app, state).map_or(0, |change| change.index), state, view)
+}
+
+/// Whether every running node has applied the log up to `index`.
+pub(crate) fn reached(index: u64, state: &State, view: &View) -> Progress {
     match state.nodes.values().find(|node| view.is_up(node.id) && view.applied(node.id) < index) {
         Some(node) => Progress::Waiting(format!("waiting for {}", node.name)),
         None => Progress::Reached,

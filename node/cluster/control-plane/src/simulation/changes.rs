@@ -99,6 +99,10 @@ generators! { any;
     1 ConfigureDatabase {
         database: any.database(), set: [("work_mem".into(), "8MB".into())].into(), reset: Vec::new()
     }
+    1 DatabaseRole {
+        database: any.database(), name: "reports".into(),
+        change: rung_api::RoleChange::Add { login: any.flag(), access: Default::default(), no_inherit: false }
+    }
     4 UpgradeDatabase { database: any.database(), change: any.database_upgrade() }
     1 RemoveDatabase { name: any.database(), backup: None }
     2 ReplaceDatabase { name: any.app(), by: "extra".into() }

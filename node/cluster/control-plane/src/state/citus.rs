@@ -46,6 +46,8 @@ pub enum CitusJob {
     CheckTable(TableSpreadRequest),
     /// The same for the tables of all tenant schemas.
     CheckSchemas,
+    /// Fails if the database has further roles.
+    CheckRoles,
     /// Creates or updates the extension on every shard.
     Install,
     Distribute(TableSpreadRequest),
@@ -72,7 +74,11 @@ pub enum CitusJob {
 
 impl CitusJob {
     pub(crate) fn format(&self) -> u32 {
-        if matches!(self, Self::CheckSpace | Self::Undistribute) { UNDO_FORMAT } else { FORMAT }
+        match self {
+            Self::CheckRoles => rung_api::DatabaseRole::FORMAT,
+            Self::CheckSpace | Self::Undistribute => UNDO_FORMAT,
+            _ => FORMAT,
+        }
     }
 }
 

@@ -450,8 +450,12 @@ pub enum DatabaseCommand {
     SetLocale { locale: Locale },
     /// Replaces the server settings of a database on PostgreSQL.
     Configure { settings: BTreeMap<String, String> },
+    /// Adds, replaces or removes a further login of a database on PostgreSQL.
+    SetLogin { name: String, login: Option<crate::state::logins::LoginRecord> },
     /// A step of a major version upgrade of PostgreSQL.
     Upgrade(UpgradeCommand),
+    /// Records the next step of an import, or confirms the current one.
+    SetImport(Box<crate::state::import::ImportRecord>),
     /// A step of enabling Citus.
     Citus(crate::state::citus::CitusCommand),
     /// A step of a physical restore.

@@ -59,6 +59,10 @@ pub enum UpgradeWork {
     Replicated {
         store: String,
     },
+    /// Every running node knows the current logins of the store.
+    LoginsApplied {
+        store: String,
+    },
     /// The primary has restarted under the store's new name.
     Reopened {
         store: String,
@@ -81,6 +85,8 @@ pub enum UpgradeJob {
     VerifyUnchanged { store: String },
     /// Permits the app's logins, and stops jobs of earlier steps from taking effect.
     Unfence { store: String },
+    /// Changes a role on the primary.
+    Role { store: String, name: String, change: rung_api::RoleChange },
     /// Changes the shards of a database.
     Citus { store: String, job: super::citus::CitusJob },
     /// Moves an embedded database to PostgreSQL. A repeated copy fails.

@@ -123,6 +123,12 @@ impl Command {
                 | UpgradeCommand::AbortMove => database_upgrades::MOVE_FORMAT,
                 _ => database_upgrades::FORMAT,
             },
+            Command::Database { change: DatabaseCommand::SetLogin { .. }, .. } => {
+                rung_api::DatabaseRole::FORMAT
+            }
+            Command::Database { change: DatabaseCommand::SetImport(_), .. } => {
+                rung_api::import::FORMAT
+            }
             Command::Database { change: DatabaseCommand::Citus(_), .. } => citus::FORMAT,
             Command::Database {
                 change: DatabaseCommand::Staging(staging::StagingCommand::Begin(begin)),
@@ -240,6 +246,7 @@ impl StepRecord {
             Work::ReplicasVote { .. } => super::operation::VOTE_FORMAT,
             Work::Watch(watch) if watch.previous_env.is_some() => super::rollout::ENV_FORMAT,
             Work::Watch(_) => crate::state::rollout::FORMAT,
+            Work::Probation(_) => rung_api::probation::FORMAT,
             Work::Split { .. } => Scheduling::GROW_FORMAT,
             Work::AtHome { .. } => Regions::FORMAT,
             Work::Purged => 4,
@@ -249,6 +256,9 @@ impl StepRecord {
                 database_upgrades::MOVE_FORMAT
             }
             Work::ShardReplicated { .. } => citus::FORMAT,
+            Work::DatabaseUpgrade(
+                UpgradeWork::Job(UpgradeJob::Role { .. }) | UpgradeWork::LoginsApplied { .. },
+            ) => rung_api::DatabaseRole::FORMAT,
             Work::DatabaseUpgrade(_) => database_upgrades::FORMAT,
             Work::Run { .. } | Work::RunsEnded { .. } | Work::Ended { .. } => 9,
             Work::Restore(_) => 10,

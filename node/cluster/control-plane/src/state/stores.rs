@@ -180,6 +180,14 @@ pub struct PostgresRecord {
     /// Set once the extension may exist in the database, which then cannot run without Citus.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub citus_confirmed: bool,
+    /// The last import into this database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub import: Option<Box<super::import::ImportRecord>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: super::logins::Logins,
+    /// The log index at which `logins` last changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logins_index: Option<u64>,
 }
 
 impl PostgresRecord {

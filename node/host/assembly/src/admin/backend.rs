@@ -107,6 +107,9 @@ fn required_format(change: &Change) -> Option<(&'static str, u32)> {
             Some(("blocking addresses", rung_control_plane::state::formats::BLOCK_FORMAT))
         }
         Change::SetEnv { no_rollback: true, .. } => Some(("--no-rollback", rung_api::page::FORMAT)),
+        Change::DatabaseRole { .. } => {
+            Some(("a further login or role", rung_api::DatabaseRole::FORMAT))
+        }
         Change::RemoveVolume { .. } => Some(("removing a volume", 18)),
         _ => None,
     }

@@ -302,6 +302,11 @@ pub enum LeaderRequest {
         database: String,
         command: rung_control_plane::state::staging::StagingCommand,
     },
+    /// Commits a step of an import. Format 21.
+    SetImport {
+        database: String,
+        record: Box<rung_control_plane::state::import::ImportRecord>,
+    },
     /// Starts a restore. Format 10.
     Restore(Box<RestoreRequest>),
     /// Permission to start a job of a restore, by its key. Format 10.
@@ -365,6 +370,7 @@ impl LeaderRequest {
             | LeaderRequest::RecordAlert(_)
             | LeaderRequest::RecordEvent { .. }
             | LeaderRequest::BackupSecrets
+            | LeaderRequest::SetImport { .. }
             | LeaderRequest::StageRestore { .. }
             | LeaderRequest::RestoreSource { .. }
             | LeaderRequest::CertificateKey { .. } => true,
@@ -492,6 +498,9 @@ pub struct EnvAnswer {
     /// Identifies the passwords, so that a node does not use cached ones that were replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub password_ids: ByRole,
+    /// The passwords for `[db] login`, by the names from which they are derived.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: BTreeMap<String, String>,
 }
 
 /// What the cluster knows of its account with a certificate authority. It is kept sealed.

@@ -21,6 +21,7 @@ use rung_api::{
 };
 use rung_control_plane::plans::Prepared;
 use rung_control_plane::queries::bindings;
+use rung_control_plane::state::command::DatabaseCommand;
 use rung_control_plane::state::idempotency::{Decision, IdempotencyKey};
 use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::{
@@ -152,7 +153,10 @@ impl LeaderRequests {
             }
             LeaderRequest::Restore(request) => self.restore(&request).await,
             LeaderRequest::StageRestore { database, command } => {
-                self.stage_restore(database, command).await
+                self.change_database(database, DatabaseCommand::Staging(command)).await
+            }
+            LeaderRequest::SetImport { database, record } => {
+                self.change_database(database, DatabaseCommand::SetImport(record)).await
             }
             LeaderRequest::RestoreSource { operation, key } => {
                 self.restore_source(operation, &key).await
@@ -272,6 +276,9 @@ impl LeaderRequests {
             }
             Change::Restart { app } => self.prepare_restart(app),
             Change::RotatePasswords { app } => self.prepare_rotation(app),
+            Change::DatabaseRole { database, name, change } => {
+                self.prepare_role(database, name, change)
+            }
             Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
             Change::Secondary { change } => self.prepare_secondary(change),
             Change::Alert { change: AlertChange::AddReceiver { name, endpoint, .. } } => {

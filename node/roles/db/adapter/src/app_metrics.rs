@@ -136,7 +136,7 @@ pub async fn connect(
     let password =
         role.host.password(Role::Db, app).await.map_err(|failure: Failure| failure.what)?;
     let address = role.host.offers.client_ports.address(Role::Db).await.map_err(|it| it.what)?;
-    let (_, url) = url::urls(app, &password, address);
+    let (_, url) = url::urls(app, (app, &password), address);
     let mut config: tokio_postgres::Config = url.parse().map_err(|error| described(&error))?;
     config.application_name("rung metrics");
     let (client, connection) = config.connect(NoTls).await.map_err(|error| described(&error))?;

@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_api::soft::{CopyKind, CopyState};
-use rung_api::{BackupDone, RestoreReport};
+use rung_api::{BackupDone, DatabaseRole, RestoreReport};
+use rung_control_plane::state::formats::not_yet;
 use rung_host::cluster::protocol::STREAM_DUMP;
 use rung_host::machine::data_dir::disk_failure;
 use rung_postgres_replicas::backup as postgres;
@@ -54,6 +55,9 @@ enum Request {
     Restore {
         database: String,
         bytes: u64,
+        /// Since format 21.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keep_roles: bool,
     },
 }
 
@@ -89,9 +93,17 @@ pub async fn restore(
     role: &DbRole,
     database: &str,
     path: PathBuf,
+    keep_roles: bool,
 ) -> Result<RestoreReport, Failure> {
+    if keep_roles && role.host.control.state().format < DatabaseRole::FORMAT {
+        return Err(not_yet("--keep-roles", &[]));
+    }
+    if keep_roles && !is_server(role, database) {
+        return Err(Failure::new(Code::Precondition, "the embedded engine has no roles")
+            .next("restore into a database that was created with `--engine postgres`"));
+    }
     let Some(node) = remote_primary(role, database) else {
-        return restore_here(role, database, path).await;
+        return restore_here(role, database, path, keep_roles).await;
     };
     let unusable = |error: io::Error| {
         Failure::new(Code::Usage, format!("{} is not a usable backup", path.display()))
@@ -100,7 +112,8 @@ pub async fn restore(
     let mut file = File::open(&path).await.map_err(unusable)?;
     let bytes = file.metadata().await.map_err(unusable)?.len();
     let mut stream =
-        open(role, node, &Request::Restore { database: database.to_owned(), bytes }).await?;
+        open(role, node, &Request::Restore { database: database.to_owned(), bytes, keep_roles })
+            .await?;
     read_response::<()>(&mut stream).await.map_err(transfer_failure)??;
     copy(&mut file, &mut stream, bytes).await.map_err(transfer_failure)?;
     read_response(&mut stream).await.map_err(|error| {
@@ -140,9 +153,10 @@ async fn restore_here(
     role: &DbRole,
     database: &str,
     path: PathBuf,
+    keep_roles: bool,
 ) -> Result<RestoreReport, Failure> {
     if is_server(role, database) {
-        return Box::pin(postgres::restore(&role.postgres, database, path)).await;
+        return Box::pin(postgres::restore(&role.postgres, database, path, keep_roles)).await;
     }
     let done = Box::pin(rung_storage::restore(&role.storage, database, path)).await?;
     Ok(RestoreReport { done, skipped: Vec::new(), warnings: Vec::new() })
@@ -205,12 +219,13 @@ async fn execute(role: &DbRole, header: &[u8], stream: &mut MeshStream) -> Resul
             let bytes = tokio::fs::metadata(&path).await.map_err(transfer_failure)?.len();
             send_backup(stream, &BackupDone { path: String::new(), bytes, position }, &path).await
         }
-        Request::Restore { database, bytes } => {
+        Request::Restore { database, bytes, keep_roles } => {
             let dir = scratch.path().to_owned();
             blocking(move || require_space(&dir, bytes)).await?;
             respond(stream, Ok(())).await?;
             save(stream, bytes, path.clone()).await?;
-            let report = restore_here(role, &database, path.clone()).await.map_err(|failure| {
+            let report = restore_here(role, &database, path.clone(), keep_roles).await;
+            let report = report.map_err(|failure| {
                 // The client does not know this path.
                 let what = failure.what.replace(&*path.to_string_lossy(), "the file");
                 Failure { what, ..failure }

@@ -7,6 +7,7 @@ mod backlog;
 mod certificate;
 mod dumps;
 mod metrics;
+mod move_check;
 mod pooling;
 mod port;
 mod rebalance;
@@ -33,7 +34,8 @@ use rung_host::cluster::protocol::{STREAM_POSTGRES, STREAM_SQL, service};
 use rung_host::machine::limits::{Usage, store_usage};
 use rung_host::machine::open_files;
 use rung_host::{Host, NodeRole, Port, finding};
-use rung_postgres_replicas::Replicas;
+use rung_postgres_replicas::{Replicas, import};
+use rung_proto::run::RunKind;
 use rung_proto::{Failure, Role, encoding};
 use rung_runtime::{ChildSpec, service as handler};
 use rung_storage::Storage;
@@ -98,7 +100,12 @@ impl DbRole {
             let Some((password, sql)) = process.password.zip(process.address) else {
                 return Vec::new();
             };
-            let (mut url, replica_url) = url::urls(process.app, password, sql);
+            let is_release = state
+                .borrow()
+                .active_runs()
+                .any(|run| run.id == process.instance && run.kind == RunKind::Release);
+            let login = process.login.filter(|_| !is_release).unwrap_or((process.app, password));
+            let (mut url, replica_url) = url::urls(process.app, login, sql);
             if state.borrow().reads_locally(process.instance) {
                 url += "?options=-c%20rung.read%3Dsession";
             }
@@ -128,6 +135,7 @@ impl NodeRole for DbRole {
         let actors = [
             self.postgres.actor(),
             self.postgres.upgrade_actor(),
+            import::spec(&self.postgres),
             port::spec(&self),
             pooling::spec(&self),
             rebalance::spec(&self),
@@ -148,6 +156,7 @@ impl NodeRole for DbRole {
         }
         status.db.sort_by(|a, b| (&a.database, a.shard).cmp(&(&b.database, b.shard)));
         status.warnings.extend(rung_storage::status::warnings(state, view));
+        status.warnings.extend(import::findings(state).into_iter().map(|it| it.message));
         status.warnings.extend(pooling::unused_replica_reads(state));
     }
 
@@ -165,6 +174,7 @@ impl NodeRole for DbRole {
         let mut findings = rung_storage::findings::stores(StoreKind::Database, state, view);
         findings.extend(rung_storage::findings::stores(StoreKind::Postgres, state, view));
         findings.extend(rung_postgres_replicas::findings(state, view));
+        findings.extend(import::findings(state));
         findings.extend(shard_findings::findings(state, view));
         findings.extend(
             self.port.server().iter().flat_map(|it| pooling::pinned(self.host.name(), state, it)),
@@ -174,7 +184,11 @@ impl NodeRole for DbRole {
     }
 
     fn live_findings(&self) -> BoxFuture<'_, Vec<Finding>> {
-        Box::pin(session_findings::findings(self))
+        Box::pin(async {
+            let policies = rung_postgres_replicas::roles::findings(&self.postgres);
+            let (sessions, policies) = tokio::join!(session_findings::findings(self), policies);
+            [sessions, policies].concat()
+        })
     }
 
     /// Also publishes the use of sessions, which changes as often.

@@ -1,12 +1,18 @@
 //! The SQL port of this node: open as soon as there is a database, whether or not
 //! a copy is here.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_api::RoleAccess;
 use rung_control_plane::State;
+use rung_control_plane::queries::passwords;
 use rung_control_plane::state::StoreKind;
-use rung_db::{Engines, Limits, ScramVerifier, Server, ServerConfig, ServerError, UserRecord};
+use rung_db::{
+    Engines, FurtherLogin, FurtherLogins, Limits, ScramVerifier, Server, ServerConfig, ServerError,
+    UserRecord,
+};
 use rung_host::cluster::protocol::{STREAM_POSTGRES, STREAM_SQL};
 use rung_host::machine::limits::NodeLimits;
 use rung_host::machine::open_files;
@@ -125,7 +131,37 @@ impl SqlPort {
 fn configure(server: &Server, state: &State) {
     server.speak(state.format);
     server.proxy.set_pool_sizes(crate::pooling::sizes(state));
+    server.port.set_imports(imports(state));
     server.set_users(users(state));
+    server.port.set_further_logins(further_logins(state));
+}
+
+fn further_logins(state: &State) -> FurtherLogins {
+    let mut all = FurtherLogins::new();
+    for database in state.stores(StoreKind::Postgres).filter(|it| !it.is_inactive()) {
+        for (name, login) in &database.postgres.logins {
+            let Ok(verifier) = login.verifier.parse() else { continue };
+            let user = Arc::new(UserRecord {
+                name: name.clone(),
+                verifier,
+                databases: Some(vec![database.name.clone()]),
+                is_operator: false,
+                read_level: read_level(&database.name, state),
+            });
+            let password_ids = passwords::ids(&login.verifier).map(str::to_owned).collect();
+            all.insert((database.name.clone(), name.clone()), FurtherLogin { user, password_ids });
+        }
+    }
+    all
+}
+
+fn imports(state: &State) -> HashMap<String, Vec<String>> {
+    let copies = state.stores(StoreKind::Postgres).filter(|it| it.is_importing()).map(|copy| {
+        let readers =
+            copy.postgres.logins.iter().filter(|(_, it)| it.access == RoleAccess::ReadOnly);
+        (copy.name.clone(), readers.map(|(name, _)| name.clone()).collect())
+    });
+    copies.collect()
 }
 
 fn read_level(database: &str, state: &State) -> &'static str {

@@ -9,13 +9,14 @@ use rung_api::{
     ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
 };
 use rung_control_plane::queries::databases::postgres;
+use rung_control_plane::queries::passwords::current_login_name;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::handle::role::{json, unknown_request};
-use rung_postgres_replicas::{archives, citus, migrate, settings};
+use rung_postgres_replicas::{archives, citus, import, migrate, roles, settings};
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;
 
-use crate::{DbRole, app_metrics, dumps, shards, top, url};
+use crate::{DbRole, app_metrics, dumps, move_check, shards, top, url};
 
 const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -54,8 +55,12 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
                 json(&Box::pin(shards::advise(role, database)).await?)
             }
             [database, "shards", "hot"] => json(&Box::pin(shards::hot(role, database)).await?),
-            [database, "url"] => json(&database_url(role, database).await?),
+            [database, "url"] => json(&database_url(role, database, database).await?),
+            [database, "url", login] => json(&database_url(role, database, login).await?),
+            [database, "roles"] => json(&Box::pin(roles::list(replicas, database)).await?),
             [database, "settings"] => json(&Box::pin(settings::list(replicas, database)).await?),
+            [database, "move"] => json(&Box::pin(move_check::findings(role, database)).await?),
+            [database, "import"] => json(&import::status(replicas, database).await?),
             [database, "metrics"] => json(&app_metrics::now(role, database).await),
             [database, "tails"] => json(&tails::of_database(storage, database).await?),
             [database, "tails", file] => json(&tails::show(storage, database, file).await?),
@@ -72,11 +77,12 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
                 let path = request.json::<BackupRequest>()?.path.map(absolute).transpose()?;
                 json(&Box::pin(dumps::back_up(role, database, path)).await?)
             }
-            [database, "restore"] => {
+            [database, "restore" | "restore-with-roles"] => {
+                let keep_roles = !path.ends_with(&["restore"]);
                 let path = request.json::<BackupRequest>()?.path;
                 let path =
                     path.ok_or_else(|| Failure::new(Code::Usage, "the backup path is missing"))?;
-                json(&Box::pin(dumps::restore(role, database, absolute(path)?)).await?)
+                json(&Box::pin(dumps::restore(role, database, absolute(path)?, keep_roles)).await?)
             }
             [database, "move"] => {
                 let to = request.json::<MoveRequest>()?.to;
@@ -94,6 +100,12 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             }
             [database, "terminate"] => {
                 json(&Box::pin(crate::terminate::run(role, database, request.json()?)).await?)
+            }
+            [database, "import"] => {
+                json(&import::submit(replicas, database, request.json()?).await?)
+            }
+            [database, "import", "plan"] => {
+                json(&import::plan(replicas, database, request.json()?).await?)
             }
             [database, "scrub"] => {
                 let wanted = request.json::<ScrubRequested>()?;
@@ -145,7 +157,7 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
     }
     let is_there = ["url", "metrics", "settings", "shards", "backup", "restore", "restore-archive"]
         .contains(&what)
-        || what == "terminate";
+        || ["terminate", "import", "roles", "restore-with-roles"].contains(&what);
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };
     let next = "`ctl help db` lists the commands";
     postgres::refuse(database, &format!("no `ctl db {what}` in this version of Rung"), next)
@@ -157,14 +169,23 @@ pub fn is_server(role: &DbRole, database: &str) -> bool {
     state.database(database).is_some_and(|record| record.kind == StoreKind::Postgres)
 }
 
-async fn database_url(role: &DbRole, database: &str) -> Result<rung_api::DatabaseUrl, Failure> {
+async fn database_url(
+    role: &DbRole,
+    database: &str,
+    login: &str,
+) -> Result<rung_api::DatabaseUrl, Failure> {
     if role.host.control.state().database(database).is_none() {
         let what = format!("there is no database {database}");
         return Err(Failure::new(Code::NotFound, what).next("`ctl db ls` lists them"));
     }
-    let password = role.host.password(Role::Db, database).await?;
+    let password = if login == database {
+        role.host.password(Role::Db, database).await?
+    } else {
+        let credential = current_login_name(&role.host.control.state(), database, login)?;
+        role.host.named_password(credential).await?
+    };
     let address = role.host.offers.client_ports.address(Role::Db).await?;
-    Ok(url::access(role, database, &password, address))
+    Ok(url::access(role, database, (login, &password), address))
 }
 
 /// The node's own working directory means nothing to who asks.

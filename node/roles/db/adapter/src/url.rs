@@ -23,16 +23,25 @@ pub fn private_address(host: &Host) -> Option<SocketAddr> {
 
 /// The URL of a database for programs that reach it at `address`, and the one whose
 /// sessions only read.
-pub fn urls(database: &str, password: &str, address: SocketAddr) -> (String, String) {
-    let url = format!("postgres://{database}:{password}@{address}/{database}");
+pub fn urls(
+    database: &str,
+    (user, password): (&str, &str),
+    address: SocketAddr,
+) -> (String, String) {
+    let url = format!("postgres://{user}:{password}@{address}/{database}");
     let replica_url = format!("{url}?options=-c%20rung.role%3Dreplica");
     (url, replica_url)
 }
 
 /// Everything that a program needs to reach a database through this node.
-pub fn access(role: &DbRole, database: &str, password: &str, local: SocketAddr) -> DatabaseUrl {
-    let (url, replica_url) = urls(database, password, local);
-    let remote = private_address(&role.host).map(|at| urls(database, password, at));
+pub fn access(
+    role: &DbRole,
+    database: &str,
+    login: (&str, &str),
+    local: SocketAddr,
+) -> DatabaseUrl {
+    let (url, replica_url) = urls(database, login, local);
+    let remote = private_address(&role.host).map(|at| urls(database, login, at));
     let (remote_url, remote_replica_url) = remote.unzip();
     let shown = *role.shown.borrow();
     let ca_certificate = match shown {
@@ -48,7 +57,8 @@ mod tests {
 
     #[test]
     fn urls_are_those_that_drivers_read() {
-        let (url, replica) = urls("photos", "secret", "127.0.0.11:5432".parse().unwrap());
+        let (url, replica) =
+            urls("photos", ("photos", "secret"), "127.0.0.11:5432".parse().unwrap());
         assert_eq!(url, "postgres://photos:secret@127.0.0.11:5432/photos");
         assert!(replica.ends_with("?options=-c%20rung.role%3Dreplica"));
     }

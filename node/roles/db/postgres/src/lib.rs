@@ -18,7 +18,7 @@ mod failover;
 mod server;
 
 pub use backup::archive::{ArchiveOptions, Archived, archive};
-pub use backup::dump::{Loaded, dump, found, restore};
+pub use backup::dump::{DumpRoles, Loaded, dump, found, restore};
 pub use backup::loader::Loader;
 pub use backup::moment::{Moments, moments, replay_archive};
 pub use backup::offsite::{
@@ -27,7 +27,7 @@ pub use backup::offsite::{
     shard_folder, upload,
 };
 pub use backup::replayed::{DataDirectory, Replayed};
-pub use backup::upgrade;
+pub use backup::{import, upgrade};
 pub use failover::actor::{NewDatabase, ServerConfig, ServerHandle};
 pub use failover::coordinator::{CoordinatorConfig, Group, coordinator};
 pub use failover::lease::Lease;

@@ -20,6 +20,7 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 mod cancel;
+mod logins;
 mod outlived;
 mod pool;
 mod pooled;
@@ -163,11 +164,11 @@ pub fn admit(
     shared: Arc<Shared>,
     login: Login,
 ) -> BoxFuture<'static, Result<(Admitted, BytesMut), Refused>> {
-    Box::pin(open_session(shared, login))
+    Box::pin(logins::open_revocable(shared, login))
 }
 
 async fn open_session(shared: Arc<Shared>, login: Login) -> Result<(Admitted, BytesMut), Refused> {
-    let Login { user, database, settings, place } = login;
+    let Login { user, database, settings, place, .. } = login;
     let mut startup = Startup::new(user.name.clone(), database, settings).map_err(|reserved| {
         let error = SqlError::new(SqlState::UNDEFINED_OBJECT, reserved.to_string())
             .hint("the user and the database belong in the URL, not among the options");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rung_api::{BackupDone, RestoreDone, RestoreReport};
 use rung_host::Host;
-use rung_postgres::Loaded;
+use rung_postgres::{DumpRoles, Loaded};
 use rung_proto::{Code, Failure};
 use rung_system::durable;
 
@@ -37,6 +37,12 @@ pub(crate) fn local_replica(replicas: &Replicas, database: &str) -> Result<Membe
 
 /// The replica to restore into.
 pub(crate) fn local_primary(replicas: &Replicas, database: &str) -> Result<Member, Failure> {
+    replicas
+        .host
+        .control
+        .state()
+        .database(database)
+        .map_or(Ok(()), |it| it.refuse_if_importing())?;
     Some(local_replica(replicas, database)?).filter(Member::is_primary).ok_or_else(|| {
         let next = format!(
             "run `ctl promote {}`, or run the command on the primary's node",
@@ -123,6 +129,7 @@ pub async fn restore(
     replicas: &Replicas,
     database: &str,
     path: PathBuf,
+    keep_roles: bool,
 ) -> Result<RestoreReport, Failure> {
     if replicas
         .host
@@ -142,8 +149,9 @@ pub async fn restore(
                 .because(error)
         })?;
         let script = scratch_file(&replicas.host, NOT_RESTORED)?;
-        let result = rung_postgres::restore(&member.home, &database, backup, &script).await;
-        let Loaded { skipped, mut warnings } = result.map_err(|error| {
+        let roles = if keep_roles { DumpRoles::Keep(Vec::new()) } else { DumpRoles::Existing };
+        let result = rung_postgres::restore(&member.home, &database, backup, &script, roles).await;
+        let Loaded { skipped, mut warnings, .. } = result.map_err(|error| {
             Failure::new(Code::Precondition, NOT_RESTORED)
                 .because(error)
                 .next("the database is unchanged; correct the cause, then try again")

@@ -51,6 +51,7 @@ impl Destination {
                 && (it.is_deferred() || host.control.state().is_incomplete_restore(it.live()))
         });
         let has_citus = replacement.as_ref().is_some_and(|it| it.live().postgres.citus.is_some());
+        let logins = crate::roles::logins(&host, &database);
         let prepared = on_own_thread(Box::pin(async move {
             let mut replayed = replay.await?;
             let is_deferred = replacement.as_ref().is_some_and(Replacement::is_deferred);
@@ -60,6 +61,7 @@ impl Destination {
             };
             if let Some(replacement) = replacement.filter(|_| is_compatible || takes_version) {
                 replayed.succeed(live.as_ref(), &database).await.map_err(local_failure)?;
+                replayed.add_roles(live.as_ref(), &logins).await.map_err(local_failure)?;
                 let data = replayed.finish().await.map_err(local_failure)?;
                 return Ok(Prepared::Physical(data, Box::new(replacement)));
             }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_api::{Finding, Severity};
+use rung_api::{DatabaseRole, Finding, Severity};
 use rung_control_plane::queries::databases::postgres::upgrade::group;
+use rung_control_plane::state::StoreKind;
 use rung_host::cluster::protocol::service;
-use rung_host::finding;
+use rung_host::{Host, finding};
 use rung_postgres::roles;
-use rung_proto::{Failure, encoding};
+use rung_proto::{Code, Failure, encoding};
 use rung_transport::Lane;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -27,6 +28,7 @@ pub(crate) struct Request {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
+    roles: Vec<DatabaseRole>,
     /// The tables whose policies do not apply to the app.
     bypassed: Vec<String>,
 }
@@ -37,8 +39,39 @@ fn unreadable(why: impl std::fmt::Display) -> Failure {
 
 pub(crate) async fn here(replicas: &Replicas, database: &str) -> Result<Report, Failure> {
     let home = local_replica(replicas, database)?.home;
-    let bypassed = roles::bypassed_tables(&home, database, database).await.map_err(unreadable)?;
-    Ok(Report { bypassed })
+    let state = replicas.host.control.state();
+    let login = state.apps.get(database).and_then(|it| it.current_manifest()?.db_login.as_deref());
+    let bypassed = roles::bypassed_tables(&home, database, login.unwrap_or(database))
+        .await
+        .map_err(unreadable)?;
+    Ok(Report { roles: roles::list(&home).await.map_err(unreadable)?, bypassed })
+}
+
+/// The further roles of a database. Only those whose password nodes accept count as logins.
+///
+/// # Errors
+/// When it is not on PostgreSQL, or its primary does not respond.
+pub async fn list(replicas: &Replicas, database: &str) -> Result<Vec<DatabaseRole>, Failure> {
+    let state = replicas.host.control.state();
+    if state.database(database).is_none_or(|it| it.kind != StoreKind::Postgres) {
+        return Err(Failure::new(
+            Code::NotFound,
+            format!("there is no PostgreSQL database {database}"),
+        )
+        .because("only those have further logins and roles")
+        .next("see `ctl db ls`"));
+    }
+    let mut roles = report(replicas, database).await?.roles;
+    roles.iter_mut().for_each(|role| role.login = state.login(database, &role.name).is_some());
+    Ok(roles)
+}
+
+/// The roles that a server needs for the current logins, also if it has older data.
+pub(crate) fn logins(host: &Host, database: &str) -> Vec<DatabaseRole> {
+    let state = host.control.state();
+    let logins = state.database(database).into_iter().flat_map(|it| it.postgres.logins.clone());
+    let role = DatabaseRole { login: true, ..DatabaseRole::default() };
+    logins.map(|(name, it)| DatabaseRole { name, access: it.access, ..role.clone() }).collect()
 }
 
 async fn report(replicas: &Replicas, database: &str) -> Result<Report, Failure> {
@@ -61,7 +94,8 @@ impl Report {
             "the app of {database} sees all rows of the tables that it owns, and bypasses their \
              row-level security policies: {tables}"
         );
-        let next = "run `ALTER TABLE ... FORCE ROW LEVEL SECURITY`";
+        let next = "set `[db] login` in rung.toml to a role that does not own them, or run \
+                    `ALTER TABLE ... FORCE ROW LEVEL SECURITY`";
         Some(finding(Severity::Warning, "policies", message, next))
     }
 }

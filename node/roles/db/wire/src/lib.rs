@@ -23,7 +23,7 @@ pub use cache::{Answers, Key};
 pub use encode::{Severity, Status, failed_request, fatal};
 pub use frontend::{Bind, HEADER, Header, MAX_MESSAGE, Message, Target};
 pub use limits::Limits;
-pub use port::{Cancellation, Place, Port, ServerConfig, UserRecord};
+pub use port::{Cancellation, FurtherLogin, FurtherLogins, Place, Port, ServerConfig, UserRecord};
 pub use rung_sql_common::{SqlError, SqlState};
 pub use spool::{Spool, SpoolBuffer};
 pub use startup::{Admitted, Login, Refused, Request, start};

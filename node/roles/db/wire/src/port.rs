@@ -1,6 +1,6 @@
 //! The state that all connections share, on either engine.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
@@ -77,6 +77,17 @@ impl UserRecord {
     }
 }
 
+/// A login of a database other than its owner.
+#[derive(Clone, Debug)]
+pub struct FurtherLogin {
+    pub user: Arc<UserRecord>,
+    /// Identifies each password that is accepted.
+    pub password_ids: Vec<String>,
+}
+
+/// By database and name.
+pub type FurtherLogins = HashMap<(String, String), FurtherLogin>;
+
 /// The SQL port of a node: its users, connections and shared resources.
 pub struct Port {
     pub config: ServerConfig,
@@ -90,6 +101,8 @@ pub struct Port {
     pub(crate) secret: [u8; 32],
     /// The users that may log in, by name.
     pub logins: ArcSwap<HashMap<String, Arc<UserRecord>>>,
+    further_logins: watch::Sender<FurtherLogins>,
+    imports: watch::Sender<HashMap<String, Vec<String>>>,
     pub tls: ArcSwapOption<ServerTls>,
     places: Mutex<HashMap<i32, Taken>>,
     next_process: AtomicI32,
@@ -126,6 +139,8 @@ impl Port {
             shutdown: watch::Sender::new(false),
             secret: rand::random(),
             logins: ArcSwap::default(),
+            further_logins: watch::Sender::default(),
+            imports: watch::Sender::default(),
             tls: ArcSwapOption::empty(),
             places: Mutex::default(),
             next_process: AtomicI32::new(0),
@@ -159,9 +174,52 @@ impl Port {
         Some(Place { port: self.clone(), process, secret, cancellation })
     }
 
+    /// Replaces the further logins. Their clients are woken only if a password has changed.
+    pub fn set_further_logins(&self, new: FurtherLogins) {
+        self.further_logins.send_if_modified(|all| {
+            let old = std::mem::replace(all, new);
+            old.iter()
+                .any(|(key, old)| all.get(key).is_none_or(|it| it.password_ids != old.password_ids))
+        });
+    }
+
+    pub(crate) fn further_login(&self, database: &str, name: &str) -> Option<FurtherLogin> {
+        self.further_logins.borrow().get(&(database.to_owned(), name.to_owned())).cloned()
+    }
+
+    /// Returns when none of the passwords of `login` is accepted any more.
+    pub async fn revoked(&self, database: String, login: FurtherLogin) {
+        let (key, mut all) = ((database, login.user.name.clone()), self.further_logins.subscribe());
+        let is_valid =
+            |now: &FurtherLogin| now.password_ids.iter().any(|id| login.password_ids.contains(id));
+        let _ = all.wait_for(|all| !all.get(&key).is_some_and(is_valid)).await;
+    }
+
+    /// Replaces the databases that are being imported, each with the only logins that it admits.
+    pub fn set_imports(&self, new: HashMap<String, Vec<String>>) {
+        self.imports.send_if_modified(|all| std::mem::replace(all, new) != *all);
+    }
+
+    pub(crate) fn is_locked_out(&self, database: &str, user: &str) -> bool {
+        self.imports.borrow().get(database).is_some_and(|all| all.iter().all(|it| it != user))
+    }
+
+    /// Returns when an import no longer admits `user`.
+    pub async fn locked_out(&self, database: &str, user: &str) {
+        let mut imports = self.imports.subscribe();
+        while !self.is_locked_out(database, user) && imports.changed().await.is_ok() {}
+    }
+
     /// Clients that are connected now.
     pub fn connections(&self) -> usize {
         self.places().len()
+    }
+
+    /// The same for each user.
+    pub fn connections_by_user(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        self.places().values().for_each(|it| *counts.entry(it.user.to_string()).or_default() += 1);
+        counts
     }
 
     /// Closes the connection of an embedded database's client. Returns whether it is on this node.

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::encode;
 use crate::frontend::{First, HEADER, ProtocolError};
-use crate::port::{Place, Port, UserRecord};
+use crate::port::{FurtherLogin, Place, Port, UserRecord};
 use crate::statistics::count;
 use crate::stream::{WireError, WireStream};
 use crate::tls::PROTOCOL;
@@ -32,6 +32,8 @@ pub enum Request {
 /// An authenticated client that may use its database.
 pub struct Login {
     pub user: Arc<UserRecord>,
+    /// Present unless it is the database's owner.
+    pub further: Option<FurtherLogin>,
     pub database: String,
     pub settings: Vec<(String, String)>,
     /// Its place among the connections, given back when dropped.
@@ -233,7 +235,10 @@ async fn admit(
         let unknown: Vec<&str> = wishes.unknown.iter().map(String::as_str).collect();
         encode::negotiate_protocol(&mut entrance.wire.output, &unknown);
     }
-    let authenticated = authenticate(port, entrance, &wishes.user).await?;
+    let further = port.further_login(&wishes.database, &wishes.user);
+    let user = further.as_ref().map(|it| Arc::clone(&it.user));
+    let user = user.or_else(|| port.logins.load().get(&wishes.user).cloned());
+    let authenticated = authenticate(port, entrance, &wishes.user, user).await?;
     let user = match authenticated {
         Ok(user) => user,
         Err(error) => {
@@ -242,7 +247,8 @@ async fn admit(
         }
     };
     // Only now, so that strangers take no places of those who may connect.
-    let Some(place) = port.place(&user.name) else {
+    let Some(place) = port.place(if further.is_some() { &wishes.database } else { &user.name })
+    else {
         count(&port.statistics.counters.connections_refused);
         let message = "sorry, too many clients already";
         return Ok(Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message)));
@@ -251,7 +257,12 @@ async fn admit(
         let what = format!("permission denied for database \"{}\"", wishes.database);
         return Ok(Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, what)));
     }
-    Ok(Ok(Login { user, database: wishes.database, settings: wishes.settings, place }))
+    if port.is_locked_out(&wishes.database, &user.name) {
+        let what = format!("database \"{}\" has an unfinished import", wishes.database);
+        let hint = "until `ctl db import --finish`, only read-only logins can connect";
+        return Ok(Err(SqlError::new(SqlState::CANNOT_CONNECT_NOW, what).hint(hint)));
+    }
+    Ok(Ok(Login { user, further, database: wishes.database, settings: wishes.settings, place }))
 }
 
 /// Lets the client prove that it knows the user's password.
@@ -259,8 +270,8 @@ async fn authenticate(
     port: &Port,
     entrance: &mut Entrance,
     name: &str,
+    user: Option<Arc<UserRecord>>,
 ) -> Result<Result<Arc<UserRecord>, SqlError>, WireError> {
-    let user = port.logins.load().get(name).cloned();
     let verifier = match &user {
         Some(user) => user.verifier.clone(),
         None => ScramVerifier::impossible(name, &port.secret),

@@ -78,6 +78,7 @@ mod tests {
             app: "shop",
             instance: InstanceId(1),
             password: Some("secret"),
+            login: None,
             address: Some(([127, 0, 0, 1], 9900).into()),
             manifest: Some(&rung_bundle::parse_manifest(&text).unwrap()),
             variables: &own.iter().map(|name| ((*name).to_owned(), "own".to_owned())).collect(),

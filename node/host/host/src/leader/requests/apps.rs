@@ -43,8 +43,9 @@ impl LeaderRequests {
             None => self.seal_env(&manifest.name, &variables, &[])?,
         };
         let executions = self.executions(&manifest, set)?;
+        let logins = self.deploy_logins(&manifest)?;
         let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
-        Ok(Prepared { release, env, verifiers, executions, ..Prepared::default() })
+        Ok(Prepared { release, env, verifiers, logins, executions, ..Prepared::default() })
     }
 
     pub(super) fn prepare_restart(&self, app: &str) -> Result<Prepared, Failure> {
@@ -135,6 +136,8 @@ impl LeaderRequests {
             passwords
                 .insert(role, access::password(&self.key()?, &current_name(&state, role, app)));
         }
-        Ok(EnvAnswer { version, variables, passwords, password_ids: current_ids(&state, app) })
+        let (password_ids, logins) =
+            (current_ids(&state, app), self.login_passwords(&state, record)?);
+        Ok(EnvAnswer { version, variables, passwords, password_ids, logins })
     }
 }

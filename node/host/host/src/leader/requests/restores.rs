@@ -7,7 +7,6 @@ use rung_control_plane::queries::passwords::orphaned_roles;
 use rung_control_plane::state::command::DatabaseCommand;
 use rung_control_plane::state::restore::ForeignTarget;
 use rung_control_plane::state::secrets::{BACKUP_PURPOSE, env_purpose};
-use rung_control_plane::state::staging::StagingCommand;
 use rung_control_plane::{Answer, Command};
 use rung_proto::{Failure, OperationId, encoding};
 
@@ -71,17 +70,17 @@ impl LeaderRequests {
         let variables = &variables.0;
         let sealed = self.key()?.seal(&env_purpose(&restore.name), &encoding::encode(variables));
         let env = Some((sealed, variables.keys().cloned().collect()));
-        let prepared = Prepared { env, verifiers, ..Prepared::default() };
+        let logins = self.restored_logins(restore)?;
+        let prepared = Prepared { env, verifiers, logins, ..Prepared::default() };
         Ok((source.as_ref().map(seal).transpose()?, prepared))
     }
 
     /// Commits a step of a physical restore, and returns an index that includes it.
-    pub(super) async fn stage_restore(
+    pub(super) async fn change_database(
         &self,
         database: String,
-        command: StagingCommand,
+        change: DatabaseCommand,
     ) -> Result<LeaderAnswer, ProposeFailure> {
-        let change = DatabaseCommand::Staging(command);
         self.control.propose(Command::Database { database, change }, "", None).await?;
         Ok(LeaderAnswer::Index(self.control.state().index))
     }

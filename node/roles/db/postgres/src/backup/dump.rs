@@ -2,10 +2,12 @@
 
 mod column_options;
 mod defaults;
+mod mapping;
 mod mentions;
 mod properties;
 mod script;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
@@ -13,13 +15,17 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rung_api::DatabaseRole;
 use tokio::time::timeout;
 
+pub use self::mapping::DumpRoles;
+use self::mapping::Mapping;
 use crate::server::account::account;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
 use crate::server::process::{command, run, run_with};
-use crate::server::sql::Admin;
+use crate::server::roles;
+use crate::server::sql::{Admin, quoted};
 use crate::{Problem, SUPERUSER};
 
 /// A primary that cannot have a word confirmed for so long is none.
@@ -35,7 +41,7 @@ const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
     CREATE SCHEMA IF NOT EXISTS public";
 /// Gives the planner statistics. A table that fails, for example because an indexed function needs
 /// a `search_path`, is reported and does not fail the restore.
-const ANALYZE: &str = "RESET search_path; SET client_min_messages = error;
+const ANALYZE: &str = "SET ROLE NONE; RESET search_path; SET client_min_messages = error;
     DO $$ DECLARE one regclass; BEGIN
         FOR one IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND NOT relispartition
             AND relpersistence <> 't' AND has_schema_privilege(relnamespace, 'USAGE')
@@ -56,6 +62,8 @@ pub struct Loaded {
     pub skipped: Vec<String>,
     /// Differences in what clients may see or change.
     pub warnings: Vec<String>,
+    /// The new names of the dump's roles.
+    pub renamed: BTreeMap<String, String>,
 }
 
 /// Where the primary of a copy's database is reached from here.
@@ -109,8 +117,9 @@ pub async fn restore(
     database: &str,
     backup: File,
     script: &File,
+    roles: DumpRoles,
 ) -> Result<Loaded, Problem> {
-    restore_with(home, database, backup, script, "").await
+    restore_with(home, database, backup, script, roles, "").await
 }
 
 /// Like [`restore`], and runs `epilogue` at the end of the same transaction.
@@ -119,15 +128,29 @@ pub(crate) async fn restore_with(
     database: &str,
     backup: File,
     mut script: &File,
+    wanted: DumpRoles,
     epilogue: &str,
 ) -> Result<Loaded, Problem> {
-    let skipped = Arc::new(Mutex::new(script::write(home, database, &backup, script).await?));
-    script.write_all(epilogue.as_bytes()).map_err(|error| Problem::because("a file", error))?;
+    let (contents, survey) = script::survey(home, database, &backup, script).await?;
+    let mapping = Mapping::new(survey, database, roles::list(home).await?, wanted)?;
+    let skipped = script::write(home, database, (&backup, &contents), &mapping, script).await?;
+    let skipped = Arc::new(Mutex::new(skipped));
+    // Emptying the database revokes them.
+    let privileges = Admin::connect(home).await?.database_privileges(database).await?;
+    write!(script, "{privileges}{epilogue}").map_err(|error| Problem::because("a file", error))?;
     let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
     let collector = Arc::clone(&skipped);
     let consume =
         move |line: &str| collector.lock().unwrap_or_else(PoisonError::into_inner).consume(line);
-    let replaced = replace(home, &primary(home, true), database, script, consume).await;
+    roles::provide(home, database, &mapping.roles).await?;
+    let replaced =
+        replace(home, &primary(home, true), database, &mapping.roles, script, consume).await;
+    let created = Vec::from_iter(mapping.created().iter().map(|it| &*it.name));
+    let is_rolled_back = skipped.lock().unwrap_or_else(PoisonError::into_inner).error.is_some();
+    if replaced.is_err() && is_rolled_back && !created.is_empty() {
+        // If this fails too, they remain without privileges.
+        let _ = roles::remove(home, database, &created).await;
+    }
     let seen = std::mem::take(&mut *skipped.lock().unwrap_or_else(PoisonError::into_inner));
     let (notes, error) = (seen.notes, seen.error);
     let replaced = replaced.map_err(|problem| match (error, problem.0.split_once("): ")) {
@@ -137,7 +160,7 @@ pub(crate) async fn restore_with(
         _ => problem,
     });
     match replaced {
-        Ok(()) => Ok(Loaded { skipped: notes, warnings: seen.warnings }),
+        Ok(()) => Ok(Loaded { skipped: notes, warnings: seen.warnings, renamed: mapping.renamed }),
         Err(problem) if notes.is_empty() => Err(problem),
         // A missing type or function is usually the result of a skipped extension.
         Err(problem) => Err(Problem::new(format!("{problem}; skipped {}", notes.join("; ")))),
@@ -150,13 +173,20 @@ async fn replace(
     home: &Home,
     at: &Path,
     database: &str,
+    further: &[DatabaseRole],
     mut script: File,
     consume: impl FnMut(&str) -> bool + Send + 'static,
 ) -> Result<(), Problem> {
     script.rewind().map_err(|error| Problem::because("a file", error))?;
-    let mut write = program_as(database, home.major()?, home, "psql", at)?;
+    let user = if further.is_empty() { database } else { roles::LOADER };
+    let mut write = program_as(user, home.major()?, home, "psql", at)?;
     write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
-    write.args(["-c", EMPTY, "-f", "-", "-c", ANALYZE]).env("PGOPTIONS", UNHINDERED).stdin(script);
+    if !further.is_empty() {
+        let names = Vec::from_iter(further.iter().map(|it| quoted(&it.name, '"'))).join(", ");
+        write.arg("-c").arg(format!("SET ROLE NONE; DROP OWNED BY {names} CASCADE; RESET ROLE"));
+    }
+    write.args(["-c", EMPTY, "-f", "-", "-c", ANALYZE]).stdin(script);
+    write.env("PGOPTIONS", format!("{UNHINDERED} -c role={database}"));
     run_with(write, consume).await
 }
 
@@ -177,6 +207,6 @@ pub async fn found(
     let log = |line: &str| {
         script::note(line).inspect(|note| tracing::warn!(role = "db", "skipped {note}")).is_some()
     };
-    replace(home, &primary(home, leads), database, script, log).await?;
+    replace(home, &primary(home, leads), database, &[], script, log).await?;
     admin.withdraw(instead).await
 }

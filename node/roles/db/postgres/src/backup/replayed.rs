@@ -9,11 +9,12 @@ use std::fs::{self, File};
 use std::io;
 use std::time::Duration;
 
+use rung_api::DatabaseRole;
 use rung_proto::NodeId;
 use rustix::process::Signal;
 
 use crate::Problem;
-use crate::backup::dump::{program, restore_with};
+use crate::backup::dump::{DumpRoles, program, restore_with};
 use crate::backup::moment::{Recovery, replay};
 use crate::failover::ledger::Ledger;
 use crate::server::account::account;
@@ -21,6 +22,7 @@ use crate::server::extensions::MISSING_EXTENSIONS;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
 use crate::server::process::{command, run};
+use crate::server::roles;
 use crate::server::running::Running;
 use crate::server::sql::{Admin, quoted};
 use crate::server::timelines::{WAL, history_name};
@@ -63,6 +65,7 @@ impl Replayed {
         );
         let database = admin.ask(&query).await?;
         let database = database.ok_or_else(|| Problem::new("the backup has no app database"))?;
+        super::import::unsubscribe(home, &database).await?;
         Ok(Self { home: home.clone(), server, admin, database })
     }
 
@@ -88,6 +91,21 @@ impl Replayed {
         }
     }
 
+    /// Adds the roles of the server in `live`, and these logins, which may be newer than the backup.
+    ///
+    /// # Errors
+    /// When a server does not respond.
+    pub async fn add_roles(
+        &self,
+        live: Option<&Home>,
+        logins: &[DatabaseRole],
+    ) -> Result<(), Problem> {
+        if let Some(live) = live {
+            roles::provide(&self.home, &self.database, &roles::list(live).await?).await?;
+        }
+        Ok(roles::provide(&self.home, &self.database, logins).await?)
+    }
+
     async fn rename(&mut self, database: &str) -> Result<(), Problem> {
         let (old, new) = (quoted(&self.database, '"'), quoted(database, '"'));
         if old != new {
@@ -110,6 +128,7 @@ impl Replayed {
         admin
             .ask(&format!("ALTER ROLE {role} LOGIN PASSWORD NULL; COMMENT ON ROLE {role} IS NULL"))
             .await?;
+        admin.ask(&roles::set_all_logins("LOGIN")).await?;
         let inside = Admin::as_superuser_in(&home.run(), &database).await?;
         if let Some(missing) = inside.ask(MISSING_EXTENSIONS).await? {
             return Err(Problem::because("install the packages of these extensions", missing));
@@ -144,10 +163,12 @@ impl Replayed {
         export.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]);
         export.stdout(dump.try_clone().map_err(failed)?);
         run(export).await?;
-        let settings = self.admin.session_defaults(database, database).await?;
+        let settings = self.admin.omitted_by_dumps(database).await?;
+        roles::provide(live, database, &self.admin.roles().await?).await?;
         self.server.end(Signal::QUIT).await;
         self.home.remove().map_err(failed)?;
-        let loaded = restore_with(live, database, dump, &script, &settings).await?;
+        let loaded =
+            restore_with(live, database, dump, &script, DumpRoles::Existing, &settings).await?;
         let warnings = loaded.warnings.iter().map(|it| format!("a restriction: {it}"));
         Ok(warnings.chain(loaded.skipped).collect())
     }

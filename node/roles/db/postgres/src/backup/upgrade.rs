@@ -13,12 +13,13 @@ use std::sync::Arc;
 use rung_proto::NodeId;
 
 use crate::Problem;
-use crate::backup::dump::{Loaded, program, restore_with};
+use crate::backup::dump::{DumpRoles, Loaded, program, restore_with};
 use crate::failover::gate::Gate;
 use crate::server::cluster::Cluster;
 use crate::server::home::Home;
 use crate::server::install::has_extension;
 use crate::server::process::run;
+use crate::server::roles;
 use crate::server::sql::{Admin, quoted};
 
 pub use fence::{FenceToken, fence, unfence};
@@ -165,13 +166,17 @@ impl Transfer<'_> {
         dump.args(["-d", self.database]).env("PGCONNECT_TIMEOUT", "20");
         dump.args(["-Fc", "-Z1"]).args(options).stdout(file);
         run(dump).await?;
-        self.source.admin().await?.session_defaults(self.database, self.database).await
+        self.source.admin().await?.omitted_by_dumps(self.database).await
     }
 
     async fn load(self, epilogue: &str) -> Result<(), UpgradeError> {
+        let all = self.source.admin().await?.roles().await?;
+        roles::provide(self.target, self.database, &all).await.map_err(Problem::from)?;
         let [dump, script] = self.files;
-        match restore_with(self.target, self.database, dump, &script, epilogue).await {
-            Ok(Loaded { skipped, warnings }) if skipped.is_empty() => {
+        match restore_with(self.target, self.database, dump, &script, DumpRoles::Existing, epilogue)
+            .await
+        {
+            Ok(Loaded { skipped, warnings, .. }) if skipped.is_empty() => {
                 for warning in warnings {
                     tracing::warn!(role = "db", database = self.database, "{warning}");
                 }

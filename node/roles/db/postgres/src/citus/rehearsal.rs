@@ -50,6 +50,7 @@ impl Rehearsal<'_> {
         request: Option<&TableSpreadRequest>,
         mut calls: BTreeMap<String, u64>,
     ) -> Result<ShardRehearsal, Failure> {
+        self.live.check_roles().await?;
         self.live.check_expressions().await?;
         let before = Schema::read(self.live).await?;
         let (mut migration, keys) = match request.map(|it| before.plan_table(it)).transpose()? {
@@ -137,7 +138,8 @@ impl Rehearsal<'_> {
         let mut export = dump::program(home, "pg_dump", &self.source.sockets)?;
         export.args(["-Fc", "--schema-only", "-d", database]).stdout(dump_file()?);
         process::run(export).await?;
-        dump::restore(home, database, dump_file()?, &self.files[1]).await?;
+        dump::restore(home, database, dump_file()?, &self.files[1], dump::DumpRoles::Existing)
+            .await?;
         Ok(server)
     }
 

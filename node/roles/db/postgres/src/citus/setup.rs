@@ -86,6 +86,15 @@ impl Session {
         }
     }
 
+    /// Fails if the database has further roles, which the relays between shards do not admit.
+    pub async fn check_roles(&self) -> Result<(), Failure> {
+        self.first(&crate::server::roles::list_query()).await?.map_or(Ok(()), |role| {
+            Err(Failure::new(Code::Precondition, format!("the database has the role {role}"))
+                .because("a sharded database has only its owner")
+                .next("remove the roles that `ctl db role ls` lists"))
+        })
+    }
+
     /// Creates or updates the extension on this shard, with its restrictions in one transaction.
     pub async fn install(&self, database: &str, shard: u32) -> Result<(), Failure> {
         let is_current = "SELECT installed_version = default_version FROM pg_available_extensions \

@@ -19,14 +19,17 @@ use crate::SUPERUSER;
 /// The user `nobody`, whom `ident.conf` maps to no role.
 const UNPRIVILEGED: u32 = 65_534;
 
-/// The contents of `hba.conf`. An app's role is named like its database.
+/// The contents of `hba.conf`. An app's role is named like its database, and its further logins
+/// are admitted to any database but the node's.
 pub(crate) fn hba() -> String {
     // Without root, the node, the server and the apps all have one user.
     let method = if geteuid().is_root() { "peer map=node" } else { "trust" };
     format!(
         "local all {SUPERUSER} {method}\n\
          local replication {SUPERUSER} {method}\n\
-         local sameuser all trust\n"
+         local sameuser all trust\n\
+         local postgres,template0,template1 all reject\n\
+         local all all trust\n"
     )
 }
 

@@ -6,7 +6,7 @@ use rung_api::PostgresStatement;
 
 use crate::Problem;
 use crate::server::home::Home;
-use crate::server::sql::{Admin, quoted};
+use crate::server::sql::Admin;
 
 /// Longer statements are truncated to this many characters.
 pub(crate) const MAX_TEXT: usize = 1000;
@@ -37,10 +37,9 @@ pub async fn top_statements(
     let query = format!(
         "SELECT left(query, {MAX_TEXT}), calls, rows, total_exec_time, max_exec_time \
          FROM pg_stat_statements JOIN pg_roles ON oid = userid \
-         WHERE rolname = {} AND query !~ 'pg_last_wal_replay_lsn|rung_reads|rung_reset' \
+         WHERE NOT rolsuper AND query !~ 'pg_last_wal_replay_lsn|rung_reads|rung_reset' \
          AND query !~ 'rung_settings|rung_catalog' \
-         ORDER BY total_exec_time DESC LIMIT {limit}",
-        quoted(database, '\'')
+         ORDER BY total_exec_time DESC LIMIT {limit}"
     );
     let statement = |row: Vec<String>| {
         let [text, calls, rows, total_ms, longest_ms] = <[String; 5]>::try_from(row).ok()?;

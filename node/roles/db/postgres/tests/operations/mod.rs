@@ -51,7 +51,9 @@ async fn restore_foreign(lab: &Lab, schema: &str) -> Result<Vec<String>, Problem
     execute(lab, "postgres", "DROP DATABASE hosted");
     execute(lab, "postgres", "DROP ROLE admin, reader");
     let script = tempfile::tempfile().unwrap();
-    let loaded = restore(&lab.home(1), DATABASE, File::open(&dump).unwrap(), &script).await?;
+    let roles = rung_postgres::DumpRoles::Existing;
+    let loaded =
+        restore(&lab.home(1), DATABASE, File::open(&dump).unwrap(), &script, roles).await?;
     Ok([loaded.skipped, loaded.warnings].concat())
 }
 

@@ -1,9 +1,10 @@
 //! The steps of an upgrade, between two servers of the same version.
 
+use rung_api::DatabaseRole;
 use rung_postgres::upgrade::{
     FenceToken, Source, Transfer, UpgradeError, check, fence, unfence, verify_unchanged,
 };
-use rung_postgres::{Home, installed};
+use rung_postgres::{Home, installed, roles};
 
 use crate::lab::Lab;
 
@@ -16,6 +17,14 @@ fn step(step: usize) -> FenceToken {
 fn transfer<'a>(source: &'a Source, target: &'a Home) -> Transfer<'a> {
     let files = [(), ()].map(|()| tempfile::tempfile().unwrap());
     Transfer { source, target, database: DATABASE, files }
+}
+
+async fn log_in(home: &Home, user: &str, database: &str) -> Option<tokio_postgres::Client> {
+    let mut config = tokio_postgres::Config::new();
+    config.host_path(home.socket().parent().unwrap()).user(user).dbname(database);
+    let (client, connection) = config.connect(tokio_postgres::NoTls).await.ok()?;
+    tokio::spawn(connection);
+    Some(client)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,7 +51,17 @@ async fn only_a_fenced_database_is_copied_and_a_late_step_changes_nothing() {
     new.ask(rows).await.expect_err("the test of the schema leaves nothing");
     transfer(&source, &to).copy(step(2)).await.expect_err("the source accepts writes");
 
+    let further = [("web", true), ("anon", false)].map(|(name, login)| DatabaseRole {
+        name: name.to_owned(),
+        login,
+        ..Default::default()
+    });
+    roles::provide(&from, DATABASE, &further).await.unwrap();
+    let web = log_in(&from, "web", DATABASE).await.unwrap();
+
     fence(&from, DATABASE, step(1)).await.unwrap();
+    web.simple_query("SELECT").await.expect_err("its session was closed");
+    assert!(log_in(&from, "web", DATABASE).await.is_none());
     unfence(&from, DATABASE, step(0)).await.expect_err("it is an earlier step");
     old.ask("INSERT INTO t VALUES (0)").await.expect_err("the app cannot log in");
     transfer(&source, &to).copy(step(2)).await.unwrap();
@@ -60,4 +79,10 @@ async fn only_a_fenced_database_is_copied_and_a_late_step_changes_nothing() {
     unfence(&from, DATABASE, step(4)).await.unwrap();
     fence(&from, DATABASE, step(1)).await.expect_err("it is an earlier step");
     assert_eq!(old.ask(rows).await, Ok(vec![(50, 50)]));
+    for home in [&from, &to] {
+        assert!(log_in(home, "web", DATABASE).await.is_some());
+        for (user, database) in [("anon", DATABASE), ("web", "postgres"), ("web", "template1")] {
+            assert!(log_in(home, user, database).await.is_none(), "{user} in {database}");
+        }
+    }
 }

@@ -70,6 +70,7 @@ async fn step(
     superuser.rows(&format!("SET lock_timeout = {}", lock_timeout.as_millis())).await?;
     let is_done = match job {
         CitusJob::CheckTable(request) => app.plan_table(request).await.map(|_| true)?,
+        CitusJob::CheckRoles => app.check_roles().await.map(|()| true)?,
         CitusJob::CheckSchemas => app.check_schemas().await.map(|()| true)?,
         CitusJob::CheckSpace | CitusJob::Undistribute if !app.has_citus().await? => true,
         CitusJob::CheckSpace => {

@@ -8,7 +8,7 @@ use rung_control_plane::state::database_upgrades::UpgradeJob;
 use rung_postgres::upgrade::{
     FenceToken, Source, Transfer, UpgradeError, check, fence, unfence, verify_unchanged,
 };
-use rung_postgres::{Home, Problem};
+use rung_postgres::{Home, Problem, roles};
 use rung_proto::{Code, Failure, GroupId, NodeId};
 use tokio::time::sleep;
 
@@ -104,7 +104,21 @@ async fn attempt(
             Err(Problem("it is not a job of an upgrade".to_owned()).into())
         }
         UpgradeJob::Fence { .. } => Ok(fence(&target, database, token).await?),
-        UpgradeJob::Unfence { .. } => Ok(unfence(&target, database, token).await?),
+        UpgradeJob::Unfence { .. } => {
+            unfence(&target, database, token).await?;
+            // After a rollback, it lacks the logins that were added since the upgrade.
+            let logins = crate::roles::logins(&replicas.host, database);
+            if let Err(error) = roles::provide(&target, database, &logins).await {
+                tracing::warn!(role = "db", %error, "a login may need `ctl db login add` again");
+            }
+            Ok(())
+        }
+        UpgradeJob::Role { name, change, .. } => {
+            roles::change(&target, database, name, change).await.map_err(|error| match error {
+                roles::RoleError::Server(problem) => UpgradeError::Server(problem),
+                refusal => UpgradeError::Rejected(refusal.into()),
+            })
+        }
         UpgradeJob::VerifyUnchanged { .. } => verify_unchanged(&target, database).await,
         UpgradeJob::Check { major, .. } => {
             let scratch = replicas.scratch.allocate().await;
@@ -144,6 +158,14 @@ fn database_of(job: &UpgradeJob) -> &str {
 
 fn failure(job: &UpgradeJob, node: &str, error: &UpgradeError) -> Failure {
     let database = database_of(job);
+    if let UpgradeJob::Role { name, .. } = job {
+        return Failure::new(
+            Code::Precondition,
+            format!("the change of the role {name} did not complete"),
+        )
+        .because(error)
+        .next(format!("see `ctl db role ls {database}`"));
+    }
     let unfit = format!("{node} cannot run {database} on the new version of PostgreSQL");
     let (code, what, next) = match error {
         UpgradeError::MissingExtensions(_) => (

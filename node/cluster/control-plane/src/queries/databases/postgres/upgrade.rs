@@ -57,6 +57,7 @@ impl UpgradeJob {
             | Self::CopyData { store, .. }
             | Self::VerifyUnchanged { store }
             | Self::Move { store, .. }
+            | Self::Role { store, .. }
             | Self::Citus { store, .. }
             | Self::Unfence { store } => store,
         }
@@ -95,6 +96,10 @@ pub(crate) fn progress(
     let store = match work {
         UpgradeWork::Job(job) => job.store(),
         UpgradeWork::Replicated { store } | UpgradeWork::Reopened { store } => store,
+        UpgradeWork::LoginsApplied { store } => {
+            let index = state.databases.get(store).and_then(|it| it.postgres.logins_index);
+            return crate::queries::passwords::reached(index.unwrap_or(0), state, view);
+        }
     };
     let Some(shard) = state.databases.get(store).and_then(|record| record.shards.get(&0)) else {
         let what = format!("{store} was removed during the operation");

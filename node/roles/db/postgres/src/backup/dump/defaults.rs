@@ -4,29 +4,53 @@ use crate::Problem;
 use crate::server::sql::{Admin, quoted};
 
 impl Admin {
-    /// A script that gives the database `owner` and its role the defaults that `database` and the
-    /// role `owner` have on this server.
+    /// A script for the defaults of a database and of all its roles, and for their privileges on it.
+    pub(crate) async fn omitted_by_dumps(&self, database: &str) -> Result<String, Problem> {
+        let (mut script, roles) = (String::new(), self.roles().await?);
+        for role in &roles {
+            let defaults = self.session_defaults(database, &role.name).await?;
+            script += &format!("SET ROLE {};\n{defaults}RESET ROLE;\n", quoted(&role.name, '"'));
+        }
+        if !roles.is_empty() {
+            script += &self.database_privileges(database).await?;
+        }
+        Ok(script + &self.session_defaults(database, database).await?)
+    }
+
+    /// A script that repeats the grants on the database itself.
+    pub(crate) async fn database_privileges(&self, database: &str) -> Result<String, Problem> {
+        let query = format!(
+            "SELECT format('REVOKE ALL ON DATABASE %I FROM PUBLIC;', datname) || string_agg(format( \
+                 'GRANT %s ON DATABASE %I TO %s;', privilege_type, datname, \
+                 coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC')), '') \
+             FROM pg_database, aclexplode(datacl) WHERE datname = {} GROUP BY datname",
+            quoted(database, '\'')
+        );
+        Ok(self.ask(&query).await?.unwrap_or_default() + "\n")
+    }
+
+    /// A script for the defaults of a role on this server. For the owner, it includes the database's.
     pub(crate) async fn session_defaults(
         &self,
         database: &str,
-        owner: &str,
+        role: &str,
     ) -> Result<String, Problem> {
         let query = format!(
             "SELECT setdatabase <> 0, setrole <> 0, unnest(setconfig) FROM pg_db_role_setting \
              WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = {})) \
              AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = {}))",
             quoted(database, '\''),
-            quoted(owner, '\'')
+            quoted(role, '\'')
         );
-        let name = quoted(owner, '"');
+        let (name, place) = (quoted(role, '"'), quoted(database, '"'));
         let scopes = [
-            (["t", "f"], format!("ALTER DATABASE {name}")),
+            (["t", "f"], format!("ALTER DATABASE {place}")),
             (["f", "t"], format!("ALTER ROLE {name}")),
-            (["t", "t"], format!("ALTER ROLE {name} IN DATABASE {name}")),
+            (["t", "t"], format!("ALTER ROLE {name} IN DATABASE {place}")),
         ];
         let rows = self.rows(&query).await?;
         let mut script = "SET standard_conforming_strings = on;\n".to_owned();
-        for (scope, alter) in scopes {
+        for (scope, alter) in scopes.into_iter().skip(usize::from(role != database)) {
             script += &format!("{alter} RESET ALL;\n");
             let settings = rows.iter().filter(|row| row.iter().take(2).eq(scope));
             let settings = settings.filter_map(|row| row.last()?.split_once('='));

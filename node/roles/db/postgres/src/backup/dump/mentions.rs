@@ -10,14 +10,20 @@ use crate::server::words::Words;
 pub enum Usage {
     OwnsTable,
     OwnsOther,
-    /// In a policy, or as the grantee or grantor of a privilege.
+    /// In a policy or a privilege.
     Access,
+    /// It grants the privileges that follow.
+    Grantor,
+    /// Ends those privileges. The role is empty.
+    NoGrantor,
 }
 
 #[derive(Debug)]
 pub struct Mention {
     pub role: String,
     pub usage: Usage,
+    pub name: Range<usize>,
+    pub statement: Range<usize>,
 }
 
 /// The roles that a script names, in order. `pg_dump` writes keywords in upper case and quotes
@@ -25,23 +31,30 @@ pub struct Mention {
 pub fn mentions(script: &[u8]) -> Vec<Mention> {
     let (mut reader, mut found) = (Words::new(script), Vec::new());
     while !reader.is_at_end() {
-        reader.begin();
+        let start = reader.begin();
         let spans = top_level(&mut reader);
+        let statement = start..reader.at;
         let words = Vec::from_iter(spans.iter().map(|span| &script[span.clone()]));
         let (usage, from) = match words[..] {
             [b"ALTER", b"TABLE", .., b"OWNER", b"TO", _] => (Usage::OwnsTable, words.len() - 1),
             [b"ALTER", .., b"OWNER", b"TO", _] => (Usage::OwnsOther, words.len() - 1),
             [b"GRANT" | b"REVOKE", ..]
             | [b"CREATE", b"POLICY", ..]
-            | [b"ALTER", b"DEFAULT", b"PRIVILEGES", ..]
-            | [b"SET", b"SESSION", b"AUTHORIZATION", _] => (Usage::Access, 1),
+            | [b"ALTER", b"DEFAULT", b"PRIVILEGES", ..] => (Usage::Access, 1),
+            [b"SET", b"SESSION", b"AUTHORIZATION", _] => (Usage::Grantor, 3),
+            [b"RESET", b"SESSION", b"AUTHORIZATION"] => {
+                let (role, name) = Default::default();
+                found.push(Mention { role, usage: Usage::NoGrantor, name, statement });
+                continue;
+            }
             _ => continue,
         };
         for at in from..words.len() {
             if matches!(words[at - 1], b"TO" | b"FROM" | b"ROLE" | b"AUTHORIZATION" | b",")
                 && let Some(role) = identifier(words[at])
             {
-                found.push(Mention { role, usage });
+                let (name, statement) = (spans[at].clone(), statement.clone());
+                found.push(Mention { role, usage, name, statement });
             }
         }
     }
@@ -82,7 +95,7 @@ pub struct Survey {
 impl Survey {
     pub fn of(schema: &[u8], database: &str) -> Self {
         let mut all = mentions(schema);
-        all.retain(|it| !it.role.starts_with("pg_") && it.role != SUPERUSER);
+        all.retain(|it| !it.role.starts_with("pg_") && ![SUPERUSER, ""].contains(&&*it.role));
         let mut tables = BTreeMap::from([(database, 0)]);
         for owner in all.iter().filter(|it| it.usage == Usage::OwnsTable) {
             *tables.entry(&owner.role).or_default() += 1;

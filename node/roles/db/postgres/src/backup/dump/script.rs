@@ -11,6 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::mapping::Mapping;
 use super::mentions::Survey;
 use super::{column_options, properties};
 use crate::Problem;
@@ -35,17 +36,20 @@ enum Section {
     Objects,
     /// After materialized views, whose refresh fails under a forced policy.
     RowSecurity,
+    /// From here on, the session acts for all roles.
+    Owners,
     /// Comments on extensions, which need their owner.
     Comments,
     Privileges,
     Settings,
 }
 
-const SECTIONS: [Section; 7] = [
+const SECTIONS: [Section; 8] = [
     Section::Schemas,
     Section::Extensions,
     Section::Objects,
     Section::RowSecurity,
+    Section::Owners,
     Section::Comments,
     Section::Privileges,
     Section::Settings,
@@ -53,7 +57,7 @@ const SECTIONS: [Section; 7] = [
 
 impl Section {
     fn is_required(self) -> bool {
-        matches!(self, Self::Schemas | Self::Objects | Self::RowSecurity)
+        matches!(self, Self::Schemas | Self::Objects | Self::RowSecurity | Self::Owners)
     }
 }
 
@@ -145,39 +149,57 @@ impl Skipped {
     }
 }
 
+/// The table of contents of a dump, and its roles. `script` is an empty file to work with.
+pub async fn survey(
+    home: &Home,
+    database: &str,
+    backup: &File,
+    script: &File,
+) -> Result<(Vec<String>, Survey), Problem> {
+    let mut list = pg_restore(home, backup)?;
+    list.arg("--list");
+    let contents = output(list).await.map_err(|problem| explain(home, problem))?;
+    let schema =
+        read(home, backup, &ids(&contents, |_, _| true), &["--schema-only"], script).await?;
+    Ok((contents, Survey::of(&schema, database)))
+}
+
+/// The list for `pg_restore` of the selected lines of a table of contents.
+fn ids(contents: &[String], is_wanted: impl Fn(Section, &str) -> bool) -> String {
+    let id = |line: &String| match classify(line) {
+        Entry::Restore(section, id) if is_wanted(section, line) => Some(format!("{id};\n")),
+        _ => None,
+    };
+    contents.iter().filter_map(id).collect()
+}
+
 /// Writes the script for `backup` to the empty file `script`.
 pub async fn write(
     home: &Home,
     database: &str,
-    backup: &File,
+    (backup, contents): (&File, &[String]),
+    mapping: &Mapping,
     mut script: &File,
 ) -> Result<Skipped, Problem> {
-    let mut list = pg_restore(home, backup)?;
-    list.arg("--list");
-    let contents = output(list).await.map_err(|problem| explain(home, problem))?;
-    let entries: Vec<Entry<'_>> = contents.iter().map(|line| classify(line)).collect();
-    let mut skipped = Skipped::default();
-    let schema = with_owners(home, backup, &contents, script).await?;
-    let Survey { main_owner, roles: mut lost } = Survey::of(&schema, database);
-    lost.retain(|role| role != database || main_owner != database);
-    if !lost.is_empty() {
-        let lost = summary(&lost);
-        skipped.add(format!("the roles {lost}, with the limits of their privileges and policies"));
-        skipped.warnings.push(format!(
-            "the roles {lost} of the dump were not kept, so the app may read and change everything"
-        ));
+    let mut skipped = Skipped { warnings: mapping.warnings(), ..Skipped::default() };
+    if !mapping.lost.is_empty() {
+        let lost = summary(&mapping.lost);
+        skipped.add(format!("the roles {lost} and their restrictions: --keep-roles creates them"));
     }
-    for entry in &entries {
-        if let Entry::EventTrigger(name) = entry {
+    for line in contents {
+        if let Entry::EventTrigger(name) = classify(line) {
             skipped.add(format!("the event trigger {name}: it needs a superuser"));
         }
     }
     for section in SECTIONS {
-        let ids = entries.iter().filter_map(|entry| match entry {
-            Entry::Restore(of, id) if *of == section => Some(format!("{id};\n")),
-            _ => None,
+        if section == Section::Owners {
+            writeln!(script, "SET ROLE NONE;").map_err(file_error)?;
+        }
+        let ids = ids(contents, |of, line| match section {
+            // Entries with data are in no catalog.
+            Section::Owners => line.split(' ').nth(1) != Some("0") && mapping.may_own(line),
+            _ => of == section,
         });
-        let ids: String = ids.collect();
         if ids.is_empty() && section != Section::Settings {
             continue;
         }
@@ -191,11 +213,20 @@ pub async fn write(
             Section::Settings => {
                 append_properties(home, database, backup, script, &mut skipped).await?
             }
+            Section::Owners => {
+                let sql = read(home, backup, &ids, &[], script).await?;
+                script.write_all(mapping.ownership(&sql).as_bytes()).map_err(file_error)?;
+            }
+            Section::RowSecurity | Section::Privileges if !mapping.is_empty() => {
+                let sql = read(home, backup, &ids, &["--no-owner"], script).await?;
+                script.write_all(&mapping.rewrite(&sql)).map_err(file_error)?;
+            }
             _ => append(home, backup, &ids, &["--no-owner"], script).await?,
         }
     }
     writeln!(script, "\\set ON_ERROR_STOP on\n\\set ON_ERROR_ROLLBACK off\n\\warn {MARKER}none")
         .map_err(file_error)?;
+    writeln!(script, "{}RESET ROLE;", mapping.grants()).map_err(file_error)?;
     script.write_all(include_bytes!("refreshed_views.sql")).map_err(file_error)?;
     let script = script.try_clone().map_err(file_error)?;
     let edit = tokio::task::spawn_blocking(move || column_options::remove_internal(&script));
@@ -225,21 +256,6 @@ async fn append_properties(
         }
     }
     Ok(())
-}
-
-/// The definitions, owners and privileges in a dump.
-async fn with_owners(
-    home: &Home,
-    backup: &File,
-    contents: &[String],
-    script: &File,
-) -> Result<Vec<u8>, Problem> {
-    let ids = contents.iter().filter_map(|line| match classify(line) {
-        Entry::Restore(_, id) => Some(format!("{id};\n")),
-        _ => None,
-    });
-    let ids: String = ids.collect();
-    read(home, backup, &ids, &["--schema-only"], script).await
 }
 
 /// The SQL for the listed entries. The end of `script` is the buffer for it.

@@ -1,4 +1,5 @@
-//! The fence: the app's role cannot log in. It is in the WAL, so it outlasts a failover.
+//! The fence: neither the app's role nor a further login can log in. It is in the WAL, so it
+//! outlasts a failover.
 //!
 //! The role's comment records the last step that changed the fence. A node that still runs an
 //! earlier step, because it was paused or partitioned, can therefore change nothing.
@@ -8,9 +9,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Problem;
 use crate::server::home::Home;
+use crate::server::roles::set_all_logins;
 use crate::server::sql::{Admin, quoted};
+use crate::{Problem, SUPERUSER};
 
 /// How long open transactions may take to finish.
 const GRACE: Duration = Duration::from_secs(5);
@@ -44,7 +46,7 @@ impl fmt::Display for FenceToken {
 /// When a later step has begun, or the server is not the primary.
 pub async fn fence(home: &Home, database: &str, token: FenceToken) -> Result<(), Problem> {
     let admin = Admin::connect(home).await?;
-    let (sessions, began) = (sessions_of(database), Instant::now());
+    let (sessions, began) = (clients(), Instant::now());
     let busy = format!("SELECT count(*) FROM {sessions} AND state <> 'idle'");
     while admin.value::<u32>(&busy).await? > 0 && began.elapsed() < GRACE {
         sleep(POLL_INTERVAL).await;
@@ -61,7 +63,7 @@ pub async fn fence(home: &Home, database: &str, token: FenceToken) -> Result<(),
 pub async fn unfence(home: &Home, database: &str, token: FenceToken) -> Result<(), Problem> {
     let admin = Admin::connect(home).await?;
     set_login(&admin, database, "LOGIN", token).await?;
-    let loaders = format!("{} AND application_name = '{LOADER}'", sessions_of(database));
+    let loaders = format!("{} AND application_name = '{LOADER}'", clients());
     terminate(&admin, &loaders).await?;
     admin.confirm_primary().await
 }
@@ -81,9 +83,8 @@ pub(super) async fn confirm_fenced(admin: &Admin) -> Result<(), Problem> {
     admin.confirm_primary().await
 }
 
-fn sessions_of(database: &str) -> String {
-    let role = quoted(database, '\'');
-    format!("pg_stat_activity WHERE backend_type = 'client backend' AND usename = {role}")
+fn clients() -> String {
+    format!("pg_stat_activity WHERE backend_type = 'client backend' AND usename <> '{SUPERUSER}'")
 }
 
 fn current_token(database: &str) -> String {
@@ -106,7 +107,8 @@ async fn set_login(
     let check = refuse_if(&format!("{current} LIKE '{TOKEN_PREFIX}%' AND {current} > '{token}'"));
     let change = format!(
         "SELECT pg_advisory_xact_lock(1); {check}; \
-         ALTER ROLE {role} {login}; COMMENT ON ROLE {role} IS '{token}'"
+         ALTER ROLE {role} {login}; COMMENT ON ROLE {role} IS '{token}'; {}",
+        set_all_logins(login)
     );
     admin.ask(&change).await.map(drop)
 }
