@@ -85,6 +85,8 @@ pub struct InstanceStatus {
     pub average_usage: Option<Usage>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page: Option<crate::page::PageReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probation: Option<crate::probation::ProbationReport>,
 }
 
 impl InstanceStatus {
@@ -106,6 +108,7 @@ impl InstanceStatus {
             usage: None,
             average_usage: None,
             page: None,
+            probation: None,
         }
     }
 }
@@ -455,6 +458,9 @@ impl NodeSoftState {
         self.role_cpu.retain(|cpu| cpu.role.is_none_or(known));
         for actor in &mut self.actors {
             actor.role = actor.role.filter(|role| known(*role));
+        }
+        if format < crate::probation::FORMAT {
+            self.instances.iter_mut().for_each(|instance| instance.probation = None);
         }
         if format < crate::page::FORMAT {
             self.instances.iter_mut().for_each(|instance| instance.page = None);

@@ -85,6 +85,7 @@ pub fn with_workers(mut release: ReleaseRecord, instances: Instances) -> Release
         instances,
         target_wait_ms: 5_000,
         drain_timeout_ms: 600_000,
+        auto_rollback: None,
         strategy: Default::default(),
         limits: Default::default(),
     };

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Socket {
     pub local: SocketAddr,
+    pub remote_port: u16,
     pub state: u8,
     pub inode: u64,
 }
@@ -40,6 +41,7 @@ fn parse_socket(line: &[u8]) -> Option<Socket> {
     };
     Some(Socket {
         local: SocketAddr::new(ip, port),
+        remote_port: u16::from_str_radix(fields.get(2)?.split_once(':')?.1, 16).ok()?,
         state: u8::from_str_radix(fields.get(3)?, 16).ok()?,
         inode: fields.get(9)?.parse().ok()?,
     })

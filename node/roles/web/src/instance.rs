@@ -6,6 +6,7 @@
 mod actions;
 mod listeners;
 mod operation;
+mod probation;
 mod probe;
 mod resources;
 mod sidekiq;
@@ -32,6 +33,7 @@ use crate::logs::{self, AppLog, LogLine, Source};
 use crate::role::Shared;
 use crate::usage::Sample;
 use operation::{Operation, OperationId};
+use probation::Probation;
 use probe::CheckError;
 use resources::{LimitEvents, Resources};
 pub(crate) use spec::Goal;
@@ -55,6 +57,9 @@ enum Outcome {
     Prepared(Vec<PathBuf>),
     /// A stopping worker has not been sent SIGTERM yet.
     StillBusy,
+    /// A worker on probation has a connection to the store of its jobs.
+    Connected,
+    Done,
     Launched(Box<Running>),
     Exited {
         how: String,
@@ -89,7 +94,8 @@ struct Instance {
     has_forbidden_listener: bool,
     /// Never canceled: it may have created a control group or a process that is not recorded yet.
     launch: Option<Operation>,
-    /// Fetches the release, or waits for the balancers or for open requests.
+    /// Fetches the release, or waits for the balancers or for open requests. It also watches a
+    /// worker's connections, and completes a stop.
     work: Option<Operation>,
     check: Option<Operation>,
     /// Waits for the first process to exit, and then for the others.
@@ -97,6 +103,7 @@ struct Instance {
     /// Waits for the next sample of its resource usage.
     sample: Option<Operation>,
     resources: Resources,
+    probation: Option<Probation>,
     /// Restarts in earlier lives of this actor.
     earlier_restarts: u32,
     /// The last reported state, and since when it holds.
@@ -139,6 +146,10 @@ pub(crate) fn actor(
             exit: None,
             sample: None,
             resources: Resources::default(),
+            probation: spec
+                .worker()
+                .filter(|_| spec.service.is_none())
+                .map(|_| Probation::default()),
             earlier_restarts: status.iter().find(|it| it.id == spec.id).map_or(0, |it| it.restarts),
             reported: None,
         }
@@ -256,6 +267,11 @@ impl Instance {
                 self.terminate(false, cx).await;
                 return None;
             }
+            Outcome::Connected => {
+                self.probation.as_mut()?.report.was_connected = true;
+                return None;
+            }
+            Outcome::Done => return None,
             Outcome::Launched(running) => {
                 self.health.reset();
                 self.watch_process(*running, cx);
@@ -300,7 +316,8 @@ impl Instance {
             self.last.end();
         }
         let is_recycling = self.lifecycle.is_recycling();
-        let actions = self.lifecycle.on(event, now);
+        let actions = self.lifecycle.on(event.clone(), now);
+        self.follow_probation(&event, cx);
         let state = self.lifecycle.state();
         if is_gone {
             (self.running, self.check) = (None, None);
@@ -391,6 +408,7 @@ impl Instance {
             since_ms,
             problem: self.resources.with_warnings(problem),
             page: self.health.page(),
+            probation: self.probation.as_ref().map(|it| it.report.clone()),
             usage: self.resources.usage(),
             average_usage: self.resources.average_usage(),
             ..self.spec.status(state)

@@ -275,6 +275,7 @@ impl Manifest {
                 instances: Instances::fixed(service.instances),
                 target_wait_ms: super::milliseconds(super::workers::DEFAULT_TARGET_WAIT),
                 drain_timeout_ms: service.stop_timeout_ms,
+                auto_rollback: None,
                 strategy: Strategy::Rolling,
                 limits: service.limits,
             };

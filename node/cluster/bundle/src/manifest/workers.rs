@@ -62,6 +62,9 @@ pub struct Worker {
     pub drain_timeout_ms: u64,
     #[serde(default, skip_serializing_if = "Strategy::is_rolling")]
     pub strategy: Strategy,
+    /// Whether a new worker runs on probation. The default is that of `[web]`. Since format 21.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_rollback: Option<bool>,
     #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
     pub limits: ResourceLimits,
 }
@@ -93,6 +96,7 @@ pub(super) struct RawWorker {
     target_wait: Option<Spanned<String>>,
     drain_timeout: Option<Spanned<String>>,
     pub strategy: Option<Strategy>,
+    auto_rollback: Option<bool>,
     memory: Option<Spanned<String>>,
     cpu: Option<Spanned<f64>>,
     processes: Option<Spanned<u32>>,
@@ -136,6 +140,7 @@ impl Reader<'_> {
             target_wait_ms,
             drain_timeout_ms: self.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,
             strategy: raw.strategy.unwrap_or_default(),
+            auto_rollback: raw.auto_rollback,
             limits: limits(*self, &raw.memory, &raw.cpu, &raw.processes)?,
             command: raw.command.into_inner(),
         })

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_proto::NodeId;
 
+use crate::decisions::rollout::probation::Trial;
 use crate::decisions::scheduler::processes::{Group, Layout};
 use crate::decisions::{projects, rollout};
 use crate::queries::roles;
@@ -18,6 +19,8 @@ use crate::state::operation::{Work, app_subject};
 use crate::state::rules::NODE_GRACE_MS;
 use crate::state::{AppRecord, InstanceRecord, Pin, State};
 
+/// A release whose instances crashed this often is bad.
+pub(crate) const BAD_RELEASE_RESTARTS: u32 = 3;
 /// How long an instance that has failed stays before it is tried elsewhere.
 pub const FAILED_INSTANCE_MS: u64 = 15_000;
 /// How long after its placing the record of a failed instance is kept. While it
@@ -73,6 +76,12 @@ pub fn is_sick(status: &InstanceStatus) -> bool {
         InstanceState::Starting => status.restarts > 0,
         InstanceState::Healthy | InstanceState::Draining | InstanceState::Stopped => false,
     }
+}
+
+/// Whether a worker has crashed, and its rollout continues with a warning instead of waiting for it.
+pub(crate) fn is_excused(record: &InstanceRecord, state: &State, view: &View) -> bool {
+    view.instance(record.node, record.id).is_some_and(is_sick)
+        && Trial::of(&record.app, record.process.as_deref(), state).is_some_and(|it| it.is_excused)
 }
 
 /// How one instance counts.
@@ -145,7 +154,7 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
             continue;
         }
         let share = shares.entry(seen.dc).or_default();
-        share.healthy += u32::from(seen.healthy);
+        share.healthy += u32::from(seen.healthy || seen.fresh && is_excused(record, state, view));
         let kept = kept_on.entry(record.node).or_default();
         let limit = wanted.get(&record.node).copied().unwrap_or(0);
         if seen.fresh && !seen.failed && *kept < limit {
@@ -171,7 +180,13 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
         commands.extend(surplus.iter().filter(|_| may_stop).map(Seen::stop));
         return commands;
     }
-    commands.extend(placements(app, process, &wanted, &kept_on, state));
+    let mut new = placements(app, process, &wanted, &kept_on, state);
+    let trial = Trial::of(&app.name, process, state);
+    if let Some(trial) = trial.filter(|it| it.retains_old(group, state, view)) {
+        new.truncate(trial.candidate(group, state).is_none().into());
+        surplus.retain(|seen| seen.fresh);
+    }
+    commands.extend(new);
     // A process that only moves for balance stays until its replacement is healthy.
     if shares.values().map(|share| share.healthy).sum::<u32>() <= wanted.values().sum::<u32>() {
         surplus.retain(|Seen { record, fresh, healthy, .. }| {

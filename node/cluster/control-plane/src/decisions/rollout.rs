@@ -11,6 +11,7 @@
 
 mod comparison;
 pub mod page;
+pub mod probation;
 
 use std::collections::BTreeSet;
 

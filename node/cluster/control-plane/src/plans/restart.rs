@@ -27,7 +27,7 @@ pub(super) fn restart(
     }
     refuse_without_hosts(manifest, state, view)?;
     let Some(mut operation) = set_env(name, true, prepared, state, view)? else { return Ok(None) };
-    operation.steps.retain(|step| !matches!(step.work, Work::Watch(_)));
+    operation.steps.retain(|step| !matches!(step.work, Work::Watch(_) | Work::Probation(_)));
     for step in &mut operation.steps {
         // The variables stay the same.
         step.effect = None;

@@ -139,6 +139,20 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             };
             rollout::progress(watch, step, || progress(&converged, false, state, view), view)
         }
+        Work::Probation(work) => match rollout::probation::outcome(operation, work, state, view) {
+            Ok((note, reached)) => {
+                return Some(StepUpdate { reached, ..update(StepState::Done, note) });
+            }
+            // Web processes that fail must not wait for an old worker's last job.
+            Err(waiting @ Progress::Waiting(_)) => {
+                let converged = Work::Converged { app: work.app.clone(), dc: String::new() };
+                match progress(&converged, false, state, view) {
+                    failed @ Progress::Failed(_) => failed,
+                    _ => waiting,
+                }
+            }
+            Err(progress) => progress,
+        },
         Work::Split { database, shards } => split::progress(operation.id, database, *shards, state),
         Work::Run { .. } => runs::progress(step.run, state, view),
         work => progress(work, operation.undoing, state, view),

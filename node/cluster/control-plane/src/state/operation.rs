@@ -11,7 +11,7 @@ use crate::state::command::{Command, DatabaseCommand};
 use crate::state::copy_on_write::CopyOnWrite;
 use crate::state::database_upgrades::UpgradeWork;
 use crate::state::restore::RestoreJob;
-use crate::state::rollout::Watch;
+use crate::state::rollout::{Probation, Watch};
 use crate::state::upgrade::UpgradeTask;
 
 /// What a step does, or waits for.
@@ -25,6 +25,8 @@ pub enum Work {
     Converged { app: String, dc: String },
     /// The leader has compared a new release with the previous one on live traffic.
     Watch(Box<Watch>),
+    /// The first new worker of each type has outlasted its probation, or only causes a warning.
+    Probation(Box<Probation>),
     /// The app has this many healthy processes of a kind and no others.
     InstanceCount {
         app: String,

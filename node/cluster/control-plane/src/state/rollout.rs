@@ -1,4 +1,4 @@
-//! The step that watches a rollout on live traffic; see [`crate::decisions::rollout`].
+//! The steps that watch a rollout; see [`crate::decisions::rollout`].
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,14 @@ pub struct Watch {
     /// In a change of variables, their version before it. Both releases are then the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_env: Option<u64>,
+}
+
+/// See [`crate::decisions::rollout::probation`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Probation {
+    pub app: String,
+    pub release: u32,
+    pub workers: Vec<String>,
 }
 
 impl Watch {

@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn a_wildcard_conflicts_and_another_address_does_not() {
         let conflicts = |local: &str, wanted: &str| {
-            let socket = Socket { local: local.parse().unwrap(), state: sockets::LISTEN, inode: 1 };
+            let local = local.parse().unwrap();
+            let socket = Socket { local, remote_port: 0, state: sockets::LISTEN, inode: 1 };
             conflict(&[socket], wanted.parse().unwrap()).is_some()
         };
         assert!(conflicts("0.0.0.0:80", "192.0.2.1:80"));

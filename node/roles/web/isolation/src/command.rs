@@ -1,15 +1,133 @@
-//! Which processes of an instance are its command, and which the command has started.
+//! Stops the programs of a command, which may be behind shells and launchers such as npm.
+//!
+//! A program must get exactly one signal, because a second one aborts jobs, and its children none,
+//! because it stops them itself. Launchers differ in what they forward, and most exit with their
+//! shell, which closes pipes and ends a container. So the programs are signaled directly, and
+//! their wrappers only after they have exited. Until then shells are suspended, so that a script
+//! starts nothing new.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
+use std::time::{Duration, Instant};
 
-use crate::procfs::Stat;
+use rustix::process::Signal;
 
-/// What reads scripts and waits for what they start.
+use crate::family::send;
+use crate::procfs::{self, Stat};
+
 const SHELLS: [&str; 7] = ["sh", "dash", "bash", "ash", "busybox", "ksh", "zsh"];
+/// Launchers that an interpreter may run. Those that replace themselves, such as `bundle exec` and
+/// `poetry run`, need no entry.
+const SCRIPTS: &str = "npm npm-cli npx npx-cli yarn yarnpkg pnpm pnpx corepack cross-env dotenv \
+    dotenvx env-cmd nodemon concurrently npm-run-all run-p run-s composer pdm";
+const BINARIES: &str = "uv uvx make flock time timeout";
+/// They forward the signal to their child, or with an option to its whole group.
+const INITS: &str = "tini tini-static";
+const INTERPRETERS: &str = "node nodejs php python python3";
+const MAX_COMMAND_LINE_BYTES: u64 = 4096;
+/// How long a shell's trap may take to forward a signal.
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Of all processes of an instance, the first one and, where that is a shell, what it runs.
-pub(crate) fn own(first: u32, all: &[Stat]) -> Vec<Stat> {
-    own_if(first, all, is_shell)
+/// The processes of a command, without those that its programs have started.
+#[derive(Default, Debug)]
+pub struct CommandTree {
+    programs: Vec<Stat>,
+    shells: Vec<Stat>,
+    /// Shells with a trap for the signal.
+    traps: Vec<Stat>,
+    launchers: Vec<Stat>,
+}
+
+/// The wrappers whose children are part of the command. Any other counts as a program.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Follow {
+    Shells,
+    AllButTraps,
+    All,
+}
+
+impl CommandTree {
+    pub(crate) fn read(first: u32, all: &[Stat], signal: Signal, follow: Follow) -> Self {
+        let mut tree = Self::default();
+        let mut next = Vec::from_iter(all.iter().filter(|it| it.pid == first));
+        // The list was read while processes exited and started, so it may have a cycle.
+        for _ in all {
+            let Some(process) = next.pop() else { break };
+            let children = Vec::from_iter(all.iter().filter(|it| it.parent == process.pid));
+            let wrappers = match is_shell(process.pid) {
+                _ if children.is_empty() => None,
+                true if !has_signal(process.pid, "SigCgt:", signal) => Some(&mut tree.shells),
+                true => (follow != Follow::AllButTraps).then_some(&mut tree.traps),
+                false if follow == Follow::Shells => None,
+                false => is_launcher(&command_line(process.pid)).then_some(&mut tree.launchers),
+            };
+            if wrappers.is_some() {
+                next.extend(children);
+            }
+            wrappers.unwrap_or(&mut tree.programs).push(*process);
+        }
+        tree
+    }
+
+    /// Whether it has a launcher other than an init.
+    pub(crate) fn has_launcher(&self) -> bool {
+        self.launchers
+            .iter()
+            .any(|it| !is_in(INITS, command_line(it.pid).split('\0').next().unwrap_or_default()))
+    }
+
+    pub(crate) fn processes(&self) -> Vec<Stat> {
+        [&self.shells[..], &self.traps, &self.launchers, &self.programs].concat()
+    }
+
+    /// Signals the programs. Blocks.
+    pub(crate) fn stop(&self, signal: Signal) {
+        send(&self.shells, Signal::STOP);
+        if self.traps.is_empty() {
+            return send(&self.programs, signal);
+        }
+        // A trap may forward the signal or not. The kernel merges two for a suspended process.
+        send(&self.programs, Signal::STOP);
+        self.await_programs(|it| it.state == b'T');
+        send(&self.traps, signal);
+        self.await_programs(|it| has_signal(it.pid, "ShdPnd:", signal));
+        send(&self.programs, signal);
+        send(&self.programs, Signal::CONT);
+    }
+
+    fn await_programs(&self, condition: impl Fn(Stat) -> bool) {
+        let deadline = Instant::now() + FORWARD_TIMEOUT;
+        while !self.running_programs().all(&condition) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn running_programs(&self) -> impl Iterator<Item = Stat> {
+        self.programs.iter().filter_map(|before| {
+            procfs::stat(before.pid).filter(|it| it.start_time == before.start_time && it.runs())
+        })
+    }
+
+    /// Whether a program has not exited yet.
+    pub fn runs(&self) -> bool {
+        self.running_programs().next().is_some()
+    }
+
+    /// Stops the wrappers, and those `others` that are not part of the command.
+    pub fn finish(&self, mut others: Vec<Stat>) {
+        let own = self.processes();
+        others.retain(|other| own.iter().all(|it| it.pid != other.pid));
+        send(&[&self.shells[..], &self.launchers, &others].concat(), Signal::TERM);
+        send(&self.shells, Signal::CONT);
+    }
+}
+
+/// Whether a signal is in one of the masks of `/proc/<pid>/status`.
+fn has_signal(pid: u32, mask: &str, signal: Signal) -> bool {
+    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let bits = status.lines().find_map(|line| line.strip_prefix(mask)).unwrap_or_default();
+    u128::from_str_radix(bits.trim(), 16).is_ok_and(|it| (it >> (signal.as_raw() - 1)) & 1 == 1)
 }
 
 fn is_shell(pid: u32) -> bool {
@@ -17,19 +135,29 @@ fn is_shell(pid: u32) -> bool {
     program.file_name().is_some_and(|name| SHELLS.iter().any(|shell| name == *shell))
 }
 
-fn own_if(first: u32, all: &[Stat], is_shell: impl Fn(u32) -> bool) -> Vec<Stat> {
-    let mut own: Vec<Stat> = Vec::new();
-    let mut next: Vec<Stat> = all.iter().filter(|one| one.pid == first).copied().collect();
-    // No process is its own ancestor, but this was read while some ended and others began.
-    while let Some(process) = next.pop()
-        && own.len() < all.len()
-    {
-        own.push(process);
-        if is_shell(process.pid) {
-            next.extend(all.iter().filter(|child| child.parent == process.pid));
-        }
-    }
-    own
+fn command_line(pid: u32) -> String {
+    let mut bytes = Vec::new();
+    // It is empty for a process that has exited.
+    let _ = File::open(format!("/proc/{pid}/cmdline"))
+        .and_then(|file| file.take(MAX_COMMAND_LINE_BYTES).read_to_end(&mut bytes));
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Whether a file has one of the names, without its version and extension.
+fn is_in(names: &str, path: &str) -> bool {
+    let file = path.rsplit('/').next().unwrap_or(path);
+    let stem = file.split('.').next().unwrap_or(file);
+    let versioned = stem.rsplit_once('-').filter(|it| it.1.parse::<u32>().is_ok());
+    names.split(' ').any(|name| name == versioned.map_or(stem, |it| it.0))
+}
+
+/// npm replaces its arguments with a title that has spaces.
+fn is_launcher(command_line: &str) -> bool {
+    let mut words = command_line.split(['\0', ' ']);
+    let program = words.next().unwrap_or_default();
+    let script = words.find(|it| !it.starts_with('-') || *it == "--run").unwrap_or_default();
+    [SCRIPTS, BINARIES, INITS].iter().any(|names| is_in(names, program))
+        || is_in(INTERPRETERS, program) && (script == "--run" || is_in(SCRIPTS, script))
 }
 
 #[cfg(test)]
@@ -37,12 +165,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_shell_runs_is_the_command_and_what_that_starts_is_not() {
-        let process = |pid, parent| Stat { pid, parent, ..Stat::default() };
-        let pids = |all: Vec<Stat>| all.iter().map(|process| process.pid).collect::<Vec<_>>();
-        let all = [process(7, 11), process(8, 11), process(10, 1), process(11, 10)];
-        assert_eq!(pids(own_if(10, &all, |pid| pid == 10)), [10, 11]);
-        assert_eq!(pids(own_if(10, &all, |_| false)), [10]);
-        assert!(own_if(12, &all, |_| true).is_empty());
+    fn launchers_are_recognized_by_their_program_or_script() {
+        for line in [
+            "npm run worker\0\0",
+            "/usr/bin/node\0/app/.yarn/releases/yarn-4.9.1.cjs\0work\0",
+            "node\0--no-warnings\0/lib/pnpm/bin/pnpm.cjs\0",
+            "node\0--run\0work\0",
+            "php\0composer.phar\0work\0",
+            "/bin/uv\0run\0celery\0",
+        ] {
+            assert!(is_launcher(line), "{line}");
+        }
+        for line in ["", "node\0", "node\0make.js\0", "node\0a.js\0--run\0", "celery\0npm\0"] {
+            assert!(!is_launcher(line), "{line}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_command_line_is_read(line in "(node|[-./\\x00 4]|\\PC){0,20}") {
+            is_launcher(&line);
+        }
     }
 }

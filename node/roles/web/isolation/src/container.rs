@@ -24,6 +24,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 pub(crate) use supervisor::run;
 
+use crate::command::{CommandTree, Follow};
 use crate::exec::ExecSpec;
 use crate::family;
 use crate::network::{Link, NetworkError, NodeNetwork, Ports, Routes};
@@ -108,6 +109,21 @@ impl Container {
         }
     }
 
+    /// Like [`Self::stop`], but also reaches a program behind a launcher.
+    pub(crate) fn terminate(&self, supervisor: u32, processes: &[Stat]) -> CommandTree {
+        if let (Some((init, _)), 1..=64) = (find_init(supervisor, processes), self.stop_signal) {
+            let signal = namespaces::signal(self.stop_signal);
+            let tree = CommandTree::read(init.pid, processes, signal, Follow::AllButTraps);
+            if tree.has_launcher() {
+                let _ = fs::remove_file(&self.health_file);
+                tree.stop(signal);
+                return tree;
+            }
+        }
+        self.stop(supervisor, processes, Signal::TERM);
+        CommandTree::default()
+    }
+
     pub(crate) fn stop(&self, supervisor: u32, processes: &[Stat], signal: Signal) {
         // It is absent before the supervisor has started, and after an earlier signal.
         let _ = fs::remove_file(&self.health_file);
@@ -119,16 +135,23 @@ impl Container {
     }
 }
 
-/// Asks a container to stop. The kernel drops a signal for which PID 1 has no handler. In that
-/// case it goes to the commands of a shell, and any other program is killed.
-fn stop(supervisor: u32, processes: &[Stat], signal: i32) {
-    let read = |pid: u32, file| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-    let init = processes.iter().filter(|it| it.parent == supervisor).find_map(|process| {
+fn read(pid: u32, file: &str) -> Option<String> {
+    fs::read_to_string(format!("/proc/{pid}/{file}")).ok()
+}
+
+/// PID 1 and its status.
+fn find_init(supervisor: u32, processes: &[Stat]) -> Option<(Stat, String)> {
+    processes.iter().filter(|it| it.parent == supervisor).find_map(|process| {
         let status = read(process.pid, "status")?;
         let is_init = status.lines().any(|it| it.starts_with("NSpid:") && it.ends_with("\t1"));
         is_init.then_some((*process, status))
-    });
-    let (Some((init, status)), 1..=64) = (init, signal) else {
+    })
+}
+
+/// Asks a container to stop. The kernel drops a signal for which PID 1 has no handler. In that
+/// case it goes to the commands of a shell, and any other program is killed.
+fn stop(supervisor: u32, processes: &[Stat], signal: i32) {
+    let (Some((init, status)), 1..=64) = (find_init(supervisor, processes), signal) else {
         return family::send(processes, Signal::KILL);
     };
     let is_handled = (status.lines().filter_map(|line| line.split_once(":\t")))
@@ -140,7 +163,9 @@ fn stop(supervisor: u32, processes: &[Stat], signal: i32) {
     let may_wait = read(init.pid, "syscall").is_none_or(|call| {
         call.starts_with("running") || call.starts_with(&format!("{} ", libc::SYS_rt_sigtimedwait))
     });
-    match crate::command::own(init.pid, processes) {
+    match CommandTree::read(init.pid, processes, namespaces::signal(signal), Follow::Shells)
+        .processes()
+    {
         own if !is_handled && own.len() > 1 => family::send(&own, namespaces::signal(signal)),
         _ if is_handled || may_wait => family::send(&[init], namespaces::signal(signal)),
         _ => family::send(&[init], Signal::KILL),

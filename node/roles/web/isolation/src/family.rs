@@ -10,7 +10,7 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
 use crate::cgroups::Groups;
-use crate::command;
+use crate::command::{CommandTree, Follow};
 use crate::container::Container;
 use crate::procfs::{self, Stat};
 
@@ -104,7 +104,20 @@ impl Family {
         if self.container.is_some() {
             return self.signal(signal);
         }
-        send(&command::own(self.pid, &self.processes()), signal);
+        let tree = CommandTree::read(self.pid, &self.processes(), signal, Follow::Shells);
+        send(&tree.processes(), signal);
+    }
+
+    /// Sends SIGTERM to the command's programs, which stop their own children. The caller must
+    /// call [`CommandTree::finish`] when they have exited. Blocks.
+    pub fn terminate(&self) -> CommandTree {
+        let processes = self.processes();
+        if let Some(container) = &self.container {
+            return container.terminate(self.pid, &processes);
+        }
+        let tree = CommandTree::read(self.pid, &processes, Signal::TERM, Follow::All);
+        tree.stop(Signal::TERM);
+        tree
     }
 
     /// Ends those that run, and says whether there were any. Removes what they were in

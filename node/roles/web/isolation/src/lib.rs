@@ -29,6 +29,7 @@ pub mod view;
 pub mod volume;
 
 pub use bind_hook::HookError;
+pub use command::CommandTree;
 pub use container::{Container, ContainerRequest, Unsupported};
 pub use exec::{EXEC_ARGUMENT, ExecSpec, exec_app};
 pub use hostname::Hostname;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
 use rung_api::soft::InstanceState;
+use rung_isolation::CommandTree;
 use rung_runtime::Context;
 use rustix::process::Signal;
 use tokio::sync::RwLock;
@@ -22,6 +23,7 @@ use crate::view::Means;
 /// One in this many checks of a healthy instance also inspects its listeners and disk usage.
 const INSPECT_EVERY: u32 = 10;
 const KILL_POLL: Duration = Duration::from_millis(10);
+const MAX_EXIT_POLL: Duration = Duration::from_millis(100);
 
 impl Instance {
     pub(super) async fn act(&mut self, action: Action, cx: &Context<InstanceMessage>) {
@@ -151,18 +153,33 @@ impl Instance {
     pub(super) async fn signal(&mut self, signal: Signal) {
         (self.check, self.work) = (None, None);
         let Some(running) = &self.running else { return };
-        let (family, is_worker) = (Arc::clone(&running.family), self.spec.process.is_some());
-        let is_php = self.spec.document_root().is_some();
-        off_thread(move || {
-            if (is_worker || is_php) && signal == Signal::TERM {
-                // Some workers run jobs in child processes, which would exit at once on SIGTERM.
-                // So would php-fpm.
-                family.signal_command(signal);
-            } else {
-                family.signal(signal);
-            }
+        let family = Arc::clone(&running.family);
+        off_thread(move || family.signal(signal)).await;
+    }
+
+    /// Stops the command's programs, and then what is left.
+    pub(super) async fn send_sigterm(&mut self, cx: &Context<InstanceMessage>) {
+        (self.check, self.work) = (None, None);
+        let Some(running) = &self.running else { return };
+        let family = Arc::clone(&running.family);
+        // A worker's children may still be running jobs. Those in a container exit with it.
+        let stops_children = self.spec.process.is_none() && family.container.is_none();
+        let (command, children) = off_thread(move || {
+            let children = if stops_children { family.processes() } else { Vec::new() };
+            (family.terminate(), children)
         })
         .await;
+        let command = Arc::new(command);
+        self.work = Some(Operation::start(cx, async move {
+            let mut pause = KILL_POLL;
+            let runs = |command: Arc<CommandTree>| off_thread(move || command.runs());
+            while runs(Arc::clone(&command)).await {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(MAX_EXIT_POLL);
+            }
+            off_thread(move || command.finish(children)).await;
+            Outcome::Done
+        }));
     }
 
     /// Kills every recorded process of the instance, and removes its control group.

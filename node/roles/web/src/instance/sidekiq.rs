@@ -27,9 +27,9 @@ impl Instance {
             && self.created.elapsed() + REQUEUE_TIME < kill_at
             && !self.shared.is_stopping.load(Ordering::Relaxed);
         let family = self.running.as_ref().filter(|_| may_wait).map(|it| Arc::clone(&it.family));
-        let Some(family) = family else { return self.signal(Signal::TERM).await };
+        let Some(family) = family else { return self.send_sigterm(cx).await };
         if off_thread(move || quiet(&family)).await {
-            return self.signal(Signal::TERM).await;
+            return self.send_sigterm(cx).await;
         }
         if is_first_try {
             self.note("SIGTERM is delayed until Sidekiq has finished its jobs".to_owned());

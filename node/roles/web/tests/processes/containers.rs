@@ -91,3 +91,19 @@ async fn a_copy_of_a_volume_keeps_the_owners_that_the_image_sees() {
     let listed = get(bench.healthy(2).await.1, "/list").await.unwrap().1;
     assert_eq!(listed, "7:8:750\n33:34:644\n0:0:644\n");
 }
+
+#[tokio::test]
+async fn a_container_outlives_the_shutdown_of_a_program_behind_a_launcher() {
+    let Some(bench) = privileged().await else { return };
+    let volume = volume::path(&bench.root.join("web"), "app", 1);
+    fs::create_dir_all(&volume).unwrap();
+    let script = "echo 'trap \"sleep 0.1; touch /data/stopped\" TERM; \"$@\" & wait' >/server\n\
+                  cp /busybox /flock\n\
+                  exec /flock /lock /busybox sh -c '/busybox sh /server \"$@\"; :' sh \"$@\"";
+    let spec = image(&bench, 1, script, "[volume]\ndirs = ['/data']");
+    let spec = InstanceSpec { volume: Some(1), ..spec };
+    bench.reconcile(&[&spec]);
+    bench.healthy(1).await;
+    bench.reconcile(&[&InstanceSpec { drain: true, ..spec }]);
+    eventually("stopped", || volume.join("data/stopped").exists()).await;
+}

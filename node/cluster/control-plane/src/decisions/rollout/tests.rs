@@ -1,4 +1,5 @@
 use rung_api::page::{PageReport, PageResult};
+use rung_api::probation::ProbationReport;
 use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_api::{Change, LoggedRequest, OperationState};
 
@@ -6,24 +7,30 @@ use super::*;
 use crate::apply::Machine;
 use crate::plans::{Prepared, plan};
 use crate::reconcile::{Action, reconcile};
-use crate::samples::{Applies, cluster, ids, proposal, release, view};
+use crate::samples::{Applies, cluster, ids, proposal, release, view, with_workers};
 use crate::state::ReleaseRecord;
 use crate::state::sealed::ClusterKey;
 
-/// One node, on which every instance is healthy as soon as it is placed.
+/// A node in each data center, on which every instance is healthy as soon as it is placed.
 struct World {
     machine: Machine,
     view: View,
     requests: Vec<LogMatch>,
     /// What every instance reports.
     page: Option<PageReport>,
+    /// What the workers of release 2 report.
+    probation: Option<ProbationReport>,
 }
 
 impl World {
     fn with(first: ReleaseRecord) -> Self {
-        let machine = cluster(&["east"]);
+        Self::in_data_centers(&["east"], first)
+    }
+
+    fn in_data_centers(dcs: &[&str], first: ReleaseRecord) -> Self {
+        let machine = cluster(dcs);
         let view = View { voters: ids(&[1]), ..view(&machine.state) };
-        let mut world = Self { view, machine, requests: Vec::new(), page: None };
+        let mut world = Self { view, machine, requests: Vec::new(), page: None, probation: None };
         world.deploy(first);
         world
     }
@@ -61,6 +68,7 @@ impl World {
                 let running = state.instances.values().filter(|it| !it.drain);
                 let status = |it: &InstanceRecord| InstanceStatus {
                     page: self.page,
+                    probation: self.probation.clone().filter(|_| it.release == 2),
                     ..InstanceStatus::new(it.id, &it.app, it.release, InstanceState::Healthy)
                 };
                 (soft.instances, soft.applied_index) = (running.map(status).collect(), state.index);
@@ -276,5 +284,39 @@ fn a_worse_page_is_stored_and_warns_with_the_way_back() {
             Some(expected)
         );
         assert!(warnings(&world.judge()).starts_with(&format!("{problem}; to go back")));
+    }
+}
+
+#[test]
+fn one_worker_is_on_probation_in_any_data_center_and_the_old_ones_stay() {
+    for (count, crashes) in [0, 1, 4].into_iter().flat_map(|count| [(count, 0), (count, 2)]) {
+        let [first, second] = [1, 2].map(|byte| {
+            let instances = rung_bundle::Instances { min: count, max: 6 };
+            let mut new = with_workers(release("shop", byte, 1), instances);
+            new.manifest.web.auto_rollback = Some(false);
+            new.manifest.workers.values_mut().for_each(|it| it.auto_rollback = Some(true));
+            new
+        });
+        let mut world = World::in_data_centers(&["west", "east"], first);
+        let workers = |world: &World, release| {
+            let all = world.machine.state.processes_of("shop", Some("resize"));
+            Vec::from_iter(all.filter(|it| it.release == release).map(|it| it.id))
+        };
+        let old = workers(&world, 1);
+        assert_eq!(old.len(), count as usize);
+        let report = ProbationReport { was_healthy: true, ..ProbationReport::default() };
+        world.probation = Some(report.clone());
+        world.deploy(second);
+        assert_eq!((&workers(&world, 1), workers(&world, 2).len()), (&old, 1));
+
+        world.probation = (crashes > 0).then_some(ProbationReport { crashes, ..report });
+        world.settle();
+        let deploy = world.machine.state.operations.values().next_back().unwrap();
+        if crashes > 0 && count > 0 {
+            assert_eq!((deploy.state, workers(&world, 1)), (OperationState::RolledBack, old));
+        } else {
+            assert_eq!(warnings(deploy).contains("shop/resize crashed"), crashes > 0);
+            assert_eq!((workers(&world, 1).len(), workers(&world, 2).len()), (0, old.len()));
+        }
     }
 }

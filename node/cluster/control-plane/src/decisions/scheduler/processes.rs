@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::{NodeId, Role};
 
+use crate::decisions::rollout::probation::Trial;
 use crate::queries::view::View;
 use crate::state::rules::{Owners, rules};
 use crate::state::{InstanceRecord, State};
@@ -57,6 +58,10 @@ impl<'a> Layout<'a> {
             }
             for (process, instances) in kinds {
                 let mut group = Group::new(app, process, instances, &dcs, view);
+                if group.want == 0 {
+                    let trial = Trial::of(&app.name, process, state);
+                    group.want = trial.is_some_and(|it| it.needs_instance(app, &dcs)).into();
+                }
                 group.occupy(&mut hosts, &indexes, state, view);
                 groups.push(group);
             }

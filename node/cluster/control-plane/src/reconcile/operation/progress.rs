@@ -3,6 +3,8 @@
 use rung_api::soft::{CopyKind, CopyState, CopyStatus, InstanceState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
+use crate::decisions::instances::BAD_RELEASE_RESTARTS;
+use crate::decisions::rollout::probation::Trial;
 use crate::decisions::scheduler::processes::{Group, Layout};
 use crate::decisions::{instances, placement, scheduler};
 use crate::plans::cannot_promote;
@@ -14,9 +16,6 @@ use crate::queries::volumes::is_stranded;
 use crate::state::operation::{StepRecord, Work};
 use crate::state::rules::{NODE_GRACE_MS, rules};
 use crate::state::{AppRecord, InstanceRecord, NodeRecord, State, StoreKind, words};
-
-/// A release whose instances crashed this often is bad.
-const BAD_RELEASE_RESTARTS: u32 = 3;
 
 /// Copying a large database may take hours and is no failure while it goes on: how many
 /// pieces of 64 MiB copies have taken over, those of all databases together, since
@@ -101,6 +100,7 @@ pub(super) fn progress(work: &Work, undoing: bool, state: &State, view: &View) -
         // `advance` handles it, because it needs the operation.
         Work::DatabaseUpgrade(_)
         | Work::Watch(_)
+        | Work::Probation(_)
         | Work::Split { .. }
         | Work::ReplicasVote { .. } => Progress::Waiting(String::new()),
         Work::DatabaseGone { database } => database_gone(database, state, view),
@@ -278,11 +278,15 @@ fn bad_instance(instance: &InstanceRecord, state: &State, view: &View) -> Option
     if status.state != InstanceState::Failed && !crashed {
         return None;
     }
+    let process = instance.process.as_deref();
+    if let Some(trial) = Trial::of(&instance.app, process, state)
+        && (trial.is_open || trial.is_excused || state.apps.get(&instance.app)?.want(process) == 0)
+    {
+        return None;
+    }
     let node = state.node_name(instance.node);
-    let service = state
-        .apps
-        .get(&instance.app)
-        .and_then(|it| it.service_in(instance.release, instance.process.as_deref()));
+    let service =
+        state.apps.get(&instance.app).and_then(|it| it.service_in(instance.release, process));
     let name =
         service.map_or_else(|| instance.app.clone(), |it| format!("{}/{}", instance.app, it.0));
     let what = format!("{name} release {} did not become healthy on {node}", instance.release);
@@ -339,7 +343,9 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
         }
         if !fresh(instance) {
             old += 1;
-        } else if view.is_healthy(instance.node, instance.id) {
+        } else if view.is_healthy(instance.node, instance.id)
+            || instances::is_excused(instance, state, view)
+        {
             healthy += 1;
         } else if undoing && (!instances::is_judged(instance, state) || is_kept(instance)) {
             // It predates the operation, so waiting for it would only delay the next deploy.

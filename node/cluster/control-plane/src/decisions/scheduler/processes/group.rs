@@ -228,6 +228,8 @@ impl<'a> Group<'a> {
             _ if self.zones.is_empty() => u32::MAX,
             Zone::Distant if self.on.keys().any(|host| hosts[*host].dc == dc) => 0,
             Zone::Distant => left(self.warm).min(1),
+            // This includes the instance for a probation at zero workers.
+            Zone::Home if self.process.is_some() => left(self.want),
             Zone::Home | Zone::Destination => left(self.app.want(self.process)),
         }
     }
