@@ -23,6 +23,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod worker_flags;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
@@ -176,6 +177,7 @@ fn run_detectors(project: &Project, mut config: Config) -> Result<Config, PlanEr
         storage::detect(project, &mut config);
         variables::apply(project, &mut config);
         backlogs::detect(project, &mut config);
+        worker_flags::add(project, &mut config);
         sessions::detect(project, &mut config);
         routes::select_page(project, &mut config);
     }

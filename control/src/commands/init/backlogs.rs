@@ -6,6 +6,11 @@ use super::project::{JAVASCRIPT, PYTHON, Pattern, Project, contains, find};
 /// A library, and the queues unless its default applies.
 pub type Backlog = (&'static str, Vec<String>);
 
+const PYTHON_LAUNCHER: &str = "(?:(?:uv|poetry|pipenv) run |python3? -m )?";
+/// The options whose values change neither the server nor the keys.
+const RQ_NEUTRAL_OPTIONS: &str =
+    r"^(-[PS]|--([\w-]+-(ttl|interval)|max-[\w-]+|logging_level|path|serializer))$";
+
 pub fn detect(project: &Project, config: &mut Config) {
     for (name, command) in config.workers.iter().filter(|_| config.redis) {
         let backlog = sidekiq(project, config, command)
@@ -31,11 +36,13 @@ fn sidekiq(project: &Project, config: &Config, command: &str) -> Option<Backlog>
 }
 
 fn rq(project: &Project, command: &str) -> Option<Backlog> {
-    let mut words = command.strip_prefix("rq worker")?.split_whitespace();
+    let arguments = find(&format!("^{PYTHON_LAUNCHER}rq worker( .*|)$"), command)?;
+    let mut words = arguments.split([' ', '=']).filter(|word| !word.is_empty());
     let mut queues = Vec::new();
     while let Some(word) = words.next() {
         match word {
-            "-s" | "--with-scheduler" => {}
+            "-s" | "--with-scheduler" | "-v" | "--verbose" | "-q" | "--quiet" => {}
+            _ if contains(RQ_NEUTRAL_OPTIONS, word) => _ = find(r"^[\w./-]+$", words.next()?)?,
             "-u" | "--url" => _ = find(r"^`?\$REDIS_URL`?$", words.next()?)?,
             _ => queues.push(find(r"^\w[\w.-]*$", word)?.to_owned()),
         }
@@ -47,7 +54,8 @@ fn rq(project: &Project, command: &str) -> Option<Backlog> {
 }
 
 fn celery(project: &Project, config: &Config, command: &str) -> Option<Backlog> {
-    find(r"^celery (-A |--app[ =])[\w.:]+ worker( [\w .,=-]*)?$", command)?;
+    let worker = r"celery (-A |--app[ =])[\w.:]+ worker( [\w .,=-]*)?$";
+    find(&format!("^{PYTHON_LAUNCHER}{worker}"), command)?;
     let broker = r"(?i:broker(_url)?) *= *([\w.]+[(\[]`REDIS_URL`(, *`\S*`)?[)\]]) *([,)]|$)";
     let custom = r"(?i)global_keyprefix|priority_steps|(task|celery)_(queues|default_queue)";
     let is_certain = project.mentions(PYTHON, broker)

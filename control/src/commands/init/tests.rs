@@ -95,6 +95,7 @@ fn a_backlog_is_declared_only_when_it_is_certain() {
     for ((packages, path), code, command, expected) in [
         (python, "", "rq worker -u $REDIS_URL high low -s", "rq high,low"),
         (python, "", "rq worker", "rq default"),
+        (python, "", "uv run rq worker --maintenance-interval 30 --worker-ttl=45 a", "rq a"),
         (python, "", "rq worker -c settings", ""),
         (python, "", "rq worker -u $OTHER_URL", ""),
         (python, on_redis, "celery -A tasks worker -Q a,b", "celery a,b"),
@@ -118,6 +119,44 @@ fn a_backlog_is_declared_only_when_it_is_certain() {
             _ => String::new(),
         };
         assert_eq!(found, expected, "{command} with {code}");
+    }
+}
+
+#[test]
+fn workers_get_the_flags_that_their_version_has() {
+    let added = |file, command: &str| {
+        let code = ("tasks.py", "app = Celery(broker=os.environ['REDIS_URL'])");
+        let procfile = format!("jobs: {command}");
+        let files =
+            [("requirements.txt", "celery\nredis\nrq"), file, code, ("Procfile", &procfile)];
+        initialized(&files).0.workers["jobs"].command.replacen(command, "", 1)
+    };
+    for (path, text, has_flag) in [
+        ("requirements.txt", "redis\r\nCelery[redis]\r\ncelery-once==3.0", true),
+        ("requirements.txt", "redis\ncelery>=5.2,<6 ; python_version < '3.14'", true),
+        ("requirements.txt", "redis\ncelery~=5.3", true),
+        ("requirements.txt", "redis\ncelery==5.*", true),
+        ("requirements.txt", "redis\ncelery~=5.3.1", false),
+        ("requirements.txt", "celery[redis] == 5.5.3", false),
+        ("requirements.txt", "redis\ncelery>=5,<5.6", false),
+        ("pyproject.toml", "[project]\ndependencies = ['celery>=5', 'flask<3']", true),
+        ("pyproject.toml", "[tool.poetry.dependencies]\ncelery = '^5.2'", true),
+        ("pyproject.toml", "[tool.poetry.dependencies]\ncelery = { version = '5.2.7' }", false),
+        ("uv.lock", "[[package]]\nname = 'celery'\nversion = '5.4.0'", false),
+        ("uv.lock", "[[package]]\nname = 'celery'\nversion = '5.10.0'", true),
+        ("Pipfile.lock", r#"{"default": {"celery": {"hashes": [], "version": "==5.4.0"}}}"#, false),
+        ("settings.py", "CELERY_WORKER_PREFETCH_MULTIPLIER = 16", false),
+    ] {
+        let expected = if has_flag { " --disable-prefetch" } else { "" };
+        assert_eq!(added((path, text), "celery -A tasks worker"), expected, "{text}");
+    }
+    for (packages, command, expected) in [
+        ("redis\nrq", "rq worker", ""),
+        ("redis\nrq", "rq worker -s", " --maintenance-interval 30 --worker-ttl 45"),
+        ("redis\nrq", "rq worker -s --worker-ttl 60", " --maintenance-interval 30"),
+        ("redis\nrq==1.13.0", "rq worker -s", ""),
+    ] {
+        assert_eq!(added(("requirements.txt", packages), command), expected, "{command}");
     }
 }
 
