@@ -144,14 +144,25 @@ install_clients() {
         printf '%s\n' "$wanted" >"$clients_dir/installed"
 }
 
-# For tests/backlogs. Workers run them with Debian's Python.
+# Arguments: FOLDER PACKAGE...
+install_node_packages() {
+    [ "$(cat "$1/installed" 2>/dev/null)" != "${*:2}" ] || return 0
+    npm install --silent --no-audit --no-fund --prefix "$@"
+    printf '%s\n' "${*:2}" >"$1/installed"
+}
+
+# For tests/backlogs and tests/worker_rollouts.py. Workers run them with Debian's Python.
 install_job_libraries() {
     local folder=$clients_dir/jobs
-    [ -d "$folder/node_modules/pg-boss" ] ||
-        npm install --silent --no-audit --no-fund --prefix "$folder" bullmq@5 pg-boss@10
+    install_node_packages "$folder" bullmq@6 ioredis@6 pg-boss@12.40
+    install_node_packages "$clients_dir/launchers" yarn@1 pnpm@10 cross-env@7
+    # The oldest version that pg-boss supports. Without it, the tests use the machine's.
+    if [ ! -x /opt/node22/bin/node ] && have micromamba && [ -w /opt ]; then
+        micromamba create --quiet --yes --prefix /opt/node22 --channel conda-forge nodejs=22
+    fi
     [ "${RUNG_TEST_LONG:-}" != 1 ] || [ -d "$folder/python" ] ||
         "$clients_dir/python/bin/pip" --python /usr/bin/python3 install --quiet --disable-pip-version-check \
-            --target "$folder/python" 'rq==3.*' 'celery==5.*' 'redis==7.*' 'procrastinate==3.*' 'psycopg[binary]==3.3.*'
+            --target "$folder/python" 'rq==3.*' 'celery==5.*' 'redis==8.*' 'procrastinate==3.*' 'psycopg[binary]==3.3.*'
 }
 
 # Only unpacked: installing the package would also install and start Apache.
@@ -204,6 +215,13 @@ install_postgres_17() {
     fi
 }
 
+# Their dumps have newer formats than those of Debian's Redis.
+install_redis_versions() {
+    { have micromamba && [ -w /opt ]; } || return 0
+    [ -d /opt/redis8 ] || micromamba create --quiet --yes --prefix /opt/redis8 --channel conda-forge redis-server=8
+    [ -d /opt/valkey9 ] || micromamba create --quiet --yes --prefix /opt/valkey9 --channel conda-forge valkey-server=9
+}
+
 install_compiler() {
     have cc || install_packages gcc
     have python3 || install_packages python3
@@ -220,6 +238,7 @@ else
     install_job_libraries
     install_firewalls
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_redis_versions
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq
     [ "${RUNG_TEST_LONG:-}" != 1 ] || /usr/bin/python3 -c 'import pika' 2>/dev/null || install_packages python3-pika

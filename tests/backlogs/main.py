@@ -6,6 +6,7 @@ The SQL queries are taken from the manual.
 
 # test: ci; workers::backlog_libraries Libraries
 # test: slice; workers::backlog_sources Sources
+# test: long; workers::backlog_scaling Scaling
 
 import json
 import os
@@ -57,7 +58,7 @@ LIBRARIES = [
     ),
     Library(
         "celery", "backlog = { library = 'celery', prefix = 'shop-' }", "celery:celery", 1,
-        f"{PYTHON} -m celery -A celery_jobs worker -c 1 --prefetch-multiplier 1 -n w$RUNG_INSTANCE",
+        f"{PYTHON} -m celery -A celery_jobs worker -c 1 --disable-prefetch -n w$RUNG_INSTANCE",
         f"{PYTHON} celery_jobs.py",
     ),
     Library(
@@ -94,6 +95,10 @@ class Shop(unittest.TestCase):
     def url(self, store):
         return self.rung.ctl(store, "url", "shop").strip()
 
+    def redis(self, *commands):
+        client = ["redis-cli", "--no-auth-warning", "-u", self.url("redis")]
+        subprocess.run(client, input="\n".join(commands), text=True, check=True)
+
     def workers(self, name):
         return next(it for it in self.rung.status()["apps"][0]["workers"] if it["name"] == name)
 
@@ -114,6 +119,7 @@ class Libraries(Shop):
         self.results.mkdir()
         self.results.chmod(0o777)
         self.variables = {
+            "PATH": "/opt/node22/bin:/usr/local/bin:/usr/bin:/bin",
             "PYTHONPATH": f"{installed}/python",
             "NODE_PATH": f"{installed}/node_modules",
             "RESULTS": str(self.results),
@@ -181,11 +187,30 @@ class Libraries(Shop):
         self.expect_done(library, "retry", "delayed")
 
 
-class Sources(Shop):
-    def redis(self, *commands):
-        client = ["redis-cli", "--no-auth-warning", "-u", self.url("redis")]
-        subprocess.run(client, input="\n".join(commands), text=True, check=True)
+class Scaling(Shop):
+    def expect_explanation(self, text):
+        until(text, lambda: text in self.rung.ctl("explain", "shop/keys", "-o", "json"))
 
+    def test_a_useless_step_is_undone_after_the_running_job_and_a_trickle_keeps_its_worker(self):
+        self.start(nodes=1)
+        self.deploy(worker("keys", "backlog = { waiting = 'list', running = 'taken', scheduled = [] }"))
+        self.redis("RPUSH list a b c d e f", "LMOVE list taken LEFT RIGHT")
+        self.expect_explanation("a lock or a pause")
+        self.expect_explanation("waits for the running jobs")
+        self.assertEqual(self.workers("keys")["want"], MAX_WORKERS)
+        self.redis("DEL taken")
+        until("the step to be undone", lambda: self.workers("keys")["want"] < MAX_WORKERS)
+
+        self.redis("DEL list")
+        # No sample can see these jobs. They go on for longer than two scale-ins take.
+        for _ in range(40):
+            self.redis("MULTI", "RPUSH list a", "LPOP list", "EXEC")
+            time.sleep(1)
+        self.assertEqual(self.workers("keys")["want"], 1)
+        until("the worker to stop", lambda: self.workers("keys")["want"] == 0)
+
+
+class Sources(Shop):
     def sql(self, statement):
         subprocess.run(["psql", self.url("db"), "-c", statement], check=True)
 
@@ -198,6 +223,7 @@ class Sources(Shop):
             "writer": "backlog.sql = 'DELETE FROM jobs RETURNING 0 AS waiting'",
             "unnamed": "backlog.sql = 'SELECT 0'",
             "elsewhere": "backlog = 'bullmq'\nqueue = 'mail'",
+            "suspended": "backlog = 'rq'",
             "undeclared": "queue = 'default'",
         }
         deployed = self.deploy("[db]\n" + "".join(worker(*it) for it in settings.items()))
@@ -221,9 +247,10 @@ class Sources(Shop):
         self.redis(f"ZADD later {past} e {past}000 f {future} g {future}000 h")
         self.redis(*(f"XADD events {number} a b" for number in range(1, 8)), "XGROUP CREATE events mailers 0")
         self.redis("XREADGROUP GROUP mailers a COUNT 2 STREAMS events >", "XDEL events 5")
+        self.redis("SADD rq:queues rq:queue:mail", "RPUSH rq:queue:mail a", "SET rq:suspended 1")
         self.sql("CREATE TABLE jobs (worker text); INSERT INTO jobs VALUES (NULL), (NULL), ('a')")
         until("the write to be refused", lambda: "read-only" in self.rung.ctl("explain", "shop/writer"))
-        expected = {"redis:keys": (5, 1), "redis:stream": (4, 2), "sql:rows": (2, 1)}
+        expected = {"redis:keys": (5, 1), "redis:stream": (4, 2), "sql:rows": (2, 1), "rq:mail": (0, 0)}
         until("the counts", lambda: {queue: self.jobs(queue) for queue in expected} == expected)
         until("a worker to start", lambda: self.workers("keys")["healthy"])
         self.assertRaisesRegex(CtlError, "not an AMQP queue", self.rung.ctl, "queue", "purge", "redis:keys")

@@ -17,8 +17,9 @@ async function bullmq() {
 }
 
 async function pgBoss() {
-  const PgBoss = require('pg-boss')
-  const boss = new PgBoss({connectionString: process.env.DATABASE_URL, maintenanceIntervalSeconds: 5, max: 2})
+  const {PgBoss} = require('pg-boss')
+  const intervals = {superviseIntervalSeconds: 5, monitorIntervalSeconds: 5}
+  const boss = new PgBoss({connectionString: process.env.DATABASE_URL, max: 2, ...intervals})
   await boss.on('error', console.error).start()
   await boss.createQueue('mail')
   if (mode === 'work') {
@@ -26,9 +27,9 @@ async function pgBoss() {
     await boss.work('mail', {pollingIntervalSeconds: 0.5, batchSize: 4}, runAll)
     return () => boss.stop({timeout: 600000})
   }
-  const options = {name: 'mail', startAfter: new Date(Date.now() + delay * 1000), retryLimit: 5, retryDelay: 3}
+  const options = {startAfter: new Date(Date.now() + delay * 1000), retryLimit: 5, retryDelay: 3}
   // A job whose completion is lost in the failover stays active until it expires.
-  await boss.insert(names.map(name => ({...options, data: {name}, expireInSeconds: name.startsWith('long') ? 600 : 15})))
+  await boss.insert('mail', names.map(name => ({...options, data: {name}, expireInSeconds: name.startsWith('long') ? 600 : 15})))
 }
 
 (library === 'bullmq' ? bullmq : pgBoss)().then(stop => {

@@ -14,8 +14,8 @@ use rung_tests::{Cluster, eventually, run, until};
 use crate::durable_redis::{APP, primary, restart_all, url};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/redis_jobs");
-const INSTALL: &str = "python3 -m venv python && python/bin/pip install -q 'rq==2.*' 'celery[redis]==5.*' \
-    && npm install --silent --no-audit --no-fund --prefix . bullmq@5";
+const INSTALL: &str = "python3 -m venv python && python/bin/pip install -q 'rq==3.*' 'celery[redis]==5.*' \
+    && npm install --silent --no-audit --no-fund --prefix . bullmq@6 ioredis@6";
 /// Libraries take up to minutes to notice that a job was left in progress.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
