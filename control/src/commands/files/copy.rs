@@ -5,15 +5,17 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use rung_proto::{Code, Failure};
 use rung_s3_client::{Attributes, ReaderSource, Source};
+use tokio::sync::Semaphore;
 
 use super::local::{Output, path_below};
 use super::location::{Argument, Location, Remote};
+use super::sync::{time_attribute, upload_time, version};
 use super::{Planned, Summary};
 use crate::args::CopyArguments;
 use crate::client::Client;
@@ -23,6 +25,9 @@ use crate::render::files::{amount, escape};
 
 /// Each upload holds up to two parts in memory.
 const PARALLEL_COPIES: usize = 4;
+const PARALLEL_COMPARISONS: usize = 16;
+/// Small folders are copied together, up to this many files.
+const BATCH_FILES: usize = 1000;
 const INTERRUPTED: u8 = 130;
 
 pub async fn run(screen: &Screen, client: &Client, args: CopyArguments) -> Result<Exit, Failure> {
@@ -30,8 +35,10 @@ pub async fn run(screen: &Screen, client: &Client, args: CopyArguments) -> Resul
     check(from, to, &args)?;
     let from = Location::open(client, from, &args).await?;
     let to = Location::open(client, to, &args).await?;
-    let summary = RefCell::new(Summary { dry_run: args.dry_run, ..Summary::default() });
-    let copier = Copier { screen, dry_run: args.dry_run, summary, moved: AtomicU64::new(0) };
+    let CopyArguments { dry_run, sync, .. } = args;
+    let summary = Summary { dry_run, unchanged: sync.then_some(0), ..Summary::default() }.into();
+    let slots = Semaphore::new(PARALLEL_COPIES);
+    let copier = Copier { screen, dry_run, sync, slots, summary, moved: AtomicU64::new(0) };
     let prints_data = matches!(to, Location::Stream) && !args.dry_run;
     let work = async {
         if args.recursive { copier.folder(&from, &to).await } else { copier.single(from, to).await }
@@ -69,6 +76,9 @@ fn check(from: Argument<'_>, to: Argument<'_>, args: &CopyArguments) -> Result<(
     if args.recursive && either(|it| *it == Argument::Stream) {
         return usage("a folder cannot be copied from or to -", "remove --recursive");
     }
+    if args.sync && either(|it| *it == Argument::Stream) {
+        return usage("- has no modification time to compare", "remove --sync");
+    }
     if from == Argument::Stream && args.credentials_file.as_deref() == Some(Path::new("-")) {
         return usage("standard input is used twice", "put the credentials in a file");
     }
@@ -78,6 +88,8 @@ fn check(from: Argument<'_>, to: Argument<'_>, args: &CopyArguments) -> Result<(
 struct Copier<'a> {
     screen: &'a Screen,
     dry_run: bool,
+    sync: bool,
+    slots: Semaphore,
     summary: RefCell<Summary>,
     /// Bytes so far, including those of unfinished copies.
     moved: AtomicU64,
@@ -99,6 +111,8 @@ struct Transfer {
     to: Location,
     /// Unknown for a stream.
     size: Option<u64>,
+    /// When the source was uploaded, if it is an object.
+    uploaded: Option<SystemTime>,
 }
 
 impl Copier<'_> {
@@ -126,7 +140,12 @@ impl Copier<'_> {
             Failure::new(Code::Usage, "the source has no name that is usable in that folder")
                 .next("specify the full name of the destination")
         })?;
-        self.copy(Transfer { from, to, size }).await
+        let mut uploaded = None;
+        if let (Location::Remote(remote), true) = (&from, self.sync) {
+            let page = remote.list(true).page().await.map_err(remote.failed())?;
+            uploaded = page.and_then(|page| upload_time(page.objects.first()?));
+        }
+        self.copy(Transfer { from, to, size, uploaded }).await
     }
 
     async fn folder(&self, from: &Location, to: &Location) -> Result<(), Failure> {
@@ -150,11 +169,12 @@ impl Copier<'_> {
             let objects = page.objects.into_iter().filter(|object| object.key != from.key);
             let transfers = objects.filter_map(|object| {
                 let to = child(to, &object.key[from.key.len()..]);
+                let uploaded = upload_time(&object);
                 let from = Location::Remote(from.with_key(object.key));
                 if to.is_none() {
                     self.skip(&from, "its key is not a safe file name in the destination");
                 }
-                Some(Transfer { from, to: to?, size: Some(object.size) })
+                Some(Transfer { from, to: to?, size: Some(object.size), uploaded })
             });
             self.copy_all(transfers).await?;
         }
@@ -164,30 +184,39 @@ impl Copier<'_> {
 
     /// Follows symbolic links to files, but not to folders.
     async fn local_folder(&self, root: &Path, to: &Location) -> Result<(), Failure> {
-        let mut folders = vec![root.to_owned()];
+        let (mut folders, mut transfers) = (vec![root.to_owned()], Vec::new());
+        let is_deleted =
+            |path: &Path| self.sync && !path.is_symlink() && matches!(path.try_exists(), Ok(false));
         while let Some(folder) = folders.pop() {
             let entries = fs::read_dir(&folder).and_then(|entries| {
                 entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()
             });
+            if entries.is_err() && folder != root && is_deleted(&folder) {
+                continue;
+            }
             let mut paths = entries.map_err(unusable(&folder))?;
             paths.sort();
-            let mut transfers = Vec::new();
             for path in paths {
                 if path.is_dir() && !path.is_symlink() {
                     folders.push(path);
                     continue;
                 }
                 let size = fs::metadata(&path).ok().filter(|it| it.is_file()).map(|it| it.len());
+                if size.is_none() && is_deleted(&path) {
+                    continue;
+                }
                 let relative = path.strip_prefix(root).ok().and_then(Path::to_str);
                 match (relative.and_then(|relative| child(to, relative)), Location::Local(path)) {
                     (None, from) => self.skip(&from, "its name is not UTF-8"),
                     (_, from) if size.is_none() => self.skip(&from, "it is not a regular file"),
-                    (Some(to), from) => transfers.push(Transfer { from, to, size }),
+                    (Some(to), from) => transfers.push(Transfer { from, to, size, uploaded: None }),
                 }
             }
-            self.copy_all(transfers.into_iter()).await?;
+            if transfers.len() >= BATCH_FILES {
+                self.copy_all(transfers.drain(..)).await?;
+            }
         }
-        Ok(())
+        self.copy_all(transfers.into_iter()).await
     }
 
     fn skip(&self, source: &Location, why: &str) {
@@ -204,23 +233,52 @@ impl Copier<'_> {
                 failure.borrow_mut().get_or_insert(error);
             }
         };
-        transfers.for_each_concurrent(PARALLEL_COPIES, copy).await;
+        let limit = if self.sync { PARALLEL_COMPARISONS } else { PARALLEL_COPIES };
+        transfers.for_each_concurrent(limit, copy).await;
         failure.take().map_or(Ok(()), Err)
     }
 
     async fn copy(&self, transfer: Transfer) -> Result<(), Failure> {
+        if !self.sync {
+            return self.copy_with_time(&transfer, None).await;
+        }
+        // The source is in use, so a file may be deleted at any point.
+        let Transfer { from, to, uploaded, .. } = &transfer;
+        let Some(source) = version(from, *uploaded).await? else { return Ok(()) };
+        let is_folder = matches!(to, Location::Local(path) if path.is_dir())
+            && matches!(from, Location::Remote(marker) if marker.is_folder());
+        if is_folder || (source.modified.is_some() && version(to, None).await? == Some(source)) {
+            *self.summary.borrow_mut().unchanged.get_or_insert(0) += 1;
+            return Ok(());
+        }
+        match self.copy_with_time(&transfer, source.modified).await {
+            Err(_) if matches!(version(from, None).await, Ok(None)) => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn copy_with_time(
+        &self,
+        transfer: &Transfer,
+        modified: Option<SystemTime>,
+    ) -> Result<(), Failure> {
         let size = if self.dry_run {
             let (object, to) = (transfer.from.to_string(), Some(transfer.to.to_string()));
             self.summary.borrow_mut().plan(self.screen, Planned { object, to });
             transfer.size.unwrap_or_default()
         } else {
-            Box::pin(self.transfer(&transfer)).await?
+            let _slot = self.slots.acquire().await;
+            Box::pin(self.transfer(transfer, modified)).await?
         };
         self.summary.borrow_mut().add(size);
         Ok(())
     }
 
-    async fn transfer(&self, Transfer { from, to, size }: &Transfer) -> Result<u64, Failure> {
+    async fn transfer(
+        &self,
+        Transfer { from, to, size, .. }: &Transfer,
+        modified: Option<SystemTime>,
+    ) -> Result<u64, Failure> {
         let reader: Box<dyn Read + Send> = match (from, to) {
             (Location::Stream, _) => Box::new(io::stdin()),
             (Location::Local(path), _) => Box::new(File::open(path).map_err(unusable(path))?),
@@ -233,26 +291,28 @@ impl Copier<'_> {
             (Location::Remote(remote), _) => {
                 let download = remote.client.get(&remote.key).await.map_err(remote.failed())?;
                 let info = download.info.clone();
-                return self.write(to, &info.attributes, info.size, download).await;
+                return self.write(to, info.attributes, info.size, modified, download).await;
             }
         };
         let guess = |name: &Location| mime_guess::from_path(name.to_string()).first_raw();
         let kind = guess(to).or_else(|| guess(from)).unwrap_or("application/octet-stream");
         let attributes = Attributes::from([("content-type".to_owned(), kind.into())]);
-        self.write(to, &attributes, *size, ReaderSource::new(reader)).await
+        self.write(to, attributes, *size, modified, ReaderSource::new(reader)).await
     }
 
     async fn write(
         &self,
         to: &Location,
-        attributes: &Attributes,
+        mut attributes: Attributes,
         size: Option<u64>,
+        modified: Option<SystemTime>,
         source: impl Source,
     ) -> Result<u64, Failure> {
         let mut source = Counted(source, &self.moved);
         let (path, mut output) = match to {
             Location::Remote(remote) => {
-                let upload = remote.client.upload(&remote.key, attributes, size, source);
+                attributes.extend(modified.map(time_attribute));
+                let upload = remote.client.upload(&remote.key, &attributes, size, source);
                 return upload.await.map_err(remote.failed());
             }
             Location::Local(path) => (&**path, Output::create(path).map_err(unusable(path))?),
@@ -268,7 +328,7 @@ impl Copier<'_> {
             }
             total += chunk.len() as u64;
         }
-        output.finish().map(|()| total).map_err(unusable(path))
+        output.finish(modified).map(|()| total).map_err(unusable(path))
     }
 }
 
@@ -283,7 +343,7 @@ fn child(folder: &Location, relative: &str) -> Option<Location> {
     }
 }
 
-fn unusable(path: &Path) -> impl Fn(io::Error) -> Failure {
+pub fn unusable(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| {
         let code = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Code::DiskFull,

@@ -4,6 +4,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use tempfile::NamedTempFile;
 
@@ -57,10 +58,11 @@ impl Output {
         }
     }
 
-    pub fn finish(self) -> io::Result<()> {
+    pub fn finish(self, modified: Option<SystemTime>) -> io::Result<()> {
         match self {
             Self::Stream(mut stream) => stream.flush(),
             Self::File { file, path } => {
+                modified.map_or(Ok(()), |time| file.as_file().set_modified(time))?;
                 file.as_file().sync_data()?;
                 file.persist(path).map(drop).map_err(|error| error.error)
             }

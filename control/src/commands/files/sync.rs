@@ -1,0 +1,58 @@
+//! The sizes and modification times that `ctl files cp --sync` compares.
+
+use std::fs;
+use std::io;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use jiff::{SignedDuration, Timestamp};
+use rung_proto::Failure;
+use rung_s3_client::{Attributes, ErrorKind, ListedObject};
+
+use super::copy::unusable;
+use super::location::Location;
+
+/// Seconds since 1970. Shared directories, rclone and s3fs use the same attribute.
+const MTIME: &str = "x-amz-meta-mtime";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Version {
+    size: Option<u64>,
+    pub modified: Option<SystemTime>,
+}
+
+/// The version of a file or object, if it exists. The default time of an object is `uploaded`.
+pub async fn version(
+    location: &Location,
+    uploaded: Option<SystemTime>,
+) -> Result<Option<Version>, Failure> {
+    let (size, modified) = match location {
+        Location::Stream => (None, None),
+        Location::Local(path) => match fs::metadata(path) {
+            Ok(file) => (Some(file.len()), file.modified().ok().map(|it| it.max(UNIX_EPOCH))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(unusable(path)(error)),
+        },
+        Location::Remote(remote) => match Box::pin(remote.client.head(&remote.key)).await {
+            Ok(object) => (object.size, stored_time(&object.attributes).or(uploaded)),
+            Err(error) if error.kind == ErrorKind::NoSuchKey => return Ok(None),
+            Err(error) => return Err(remote.failed()(error)),
+        },
+    };
+    Ok(Some(Version { size, modified }))
+}
+
+/// A listing has the time in milliseconds, and `Last-Modified` only in seconds.
+pub fn upload_time(object: &ListedObject) -> Option<SystemTime> {
+    object.last_modified.parse::<Timestamp>().ok().map(SystemTime::from)
+}
+
+fn stored_time(attributes: &Attributes) -> Option<SystemTime> {
+    let seconds = str::from_utf8(attributes.get(MTIME)?).ok()?;
+    let duration: SignedDuration = format!("PT{seconds}S").parse().ok()?;
+    UNIX_EPOCH.checked_add(duration.try_into().ok()?)
+}
+
+pub fn time_attribute(time: SystemTime) -> (String, Vec<u8>) {
+    let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    (MTIME.to_owned(), format!("{}.{:09}", time.as_secs(), time.subsec_nanos()).into())
+}
