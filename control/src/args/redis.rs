@@ -1,6 +1,8 @@
 //! `ctl redis`.
 
-use clap::Subcommand;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub enum RedisCommand {
@@ -18,4 +20,39 @@ pub enum RedisCommand {
         /// App name
         app: String,
     },
+    /// Copy keys between an app's Redis and an outside Redis or Valkey server, or another app
+    #[command(
+        after_help = "Copies all databases, with TTLs and the consumer groups of streams. It does not\n\
+        follow writes, so stop the source's writers first. Exits with 1 if a key is refused.\n\n\
+        Examples:\n  \
+        ctl redis cp redis://old.example.org shop --password-file redis.password\n  \
+        ctl redis cp redis://old.example.org shop --db 3:0\n  \
+        ctl redis cp shop rediss://new.example.org:6380 --replace"
+    )]
+    Cp(RedisCopyArguments),
+}
+
+#[derive(Args, Debug)]
+pub struct RedisCopyArguments {
+    /// App name, or a redis:// or rediss:// URL
+    pub source: String,
+    /// App name, or a redis:// or rediss:// URL
+    pub destination: String,
+    /// Overwrite existing keys; the destination's other keys remain
+    #[arg(long)]
+    pub replace: bool,
+    /// Copy only this database, optionally to another number; can be repeated
+    #[arg(long = "db", value_name = "FROM[:TO]", value_parser = parse_databases)]
+    pub databases: Vec<(u32, u32)>,
+    /// Read the URL's password from this file, or from standard input with -
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Connect and count the keys without copying them; exit 3 if there are any
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+fn parse_databases(text: &str) -> Result<(u32, u32), std::num::ParseIntError> {
+    let (from, to) = text.split_once(':').unwrap_or((text, text));
+    Ok((from.parse()?, to.parse()?))
 }

@@ -1,5 +1,7 @@
 //! `ctl redis`.
 
+mod copy;
+
 use rung_api::{RedisInfo, RedisUrl};
 use rung_proto::{Code, Failure};
 
@@ -27,6 +29,9 @@ pub async fn run(screen: &Screen, client: &Client, command: RedisCommand) -> Res
                 |all| all.iter().map(|info| info.app.clone()).collect(),
                 |all| screen.table(&redis::keyspaces(all)),
             );
+        }
+        RedisCommand::Cp(arguments) => {
+            return Ok(Box::pin(copy::run(screen, client, arguments)).await?);
         }
         RedisCommand::Url { app } => {
             let url: RedisUrl = client.get(&format!("{REDIS}/{}/url", encode(&app))).await?;
