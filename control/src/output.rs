@@ -75,6 +75,7 @@ pub struct Screen {
     pub terminal: bool,
     error_color: bool,
     error_terminal: bool,
+    prints_data: bool,
 }
 
 /// The widest table that is not asked to be wide.
@@ -92,7 +93,13 @@ impl Screen {
             terminal,
             error_color: wanted && error_terminal,
             error_terminal,
+            prints_data: true,
         }
+    }
+
+    /// A screen for a preliminary step, which leaves standard output to the command's own result.
+    pub fn without_data(&self) -> Self {
+        Self { prints_data: false, ..*self }
     }
 
     /// Writes to standard output. Control characters are escaped, since apps choose many names.
@@ -118,6 +125,9 @@ impl Screen {
 
     /// A closed pipe ends the program, like any other filter.
     fn write(&self, text: &str) {
+        if !self.prints_data {
+            return;
+        }
         let mut out = io::stdout().lock();
         if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             if error.kind() == io::ErrorKind::BrokenPipe {

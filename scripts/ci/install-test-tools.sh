@@ -204,14 +204,14 @@ install_firewalls() {
     mv "$folder.new" "$folder"
 }
 
-# A second major version, for the tests of `ctl db upgrade`. In /usr/lib/postgresql, the nodes of
+# Another major version, for the tests of upgrades and imports. In /usr/lib/postgresql, the nodes of
 # all other tests would prefer it.
-install_postgres_17() {
-    [ ! -x /opt/pg17/bin/postgres ] || return 0
+install_postgres_version() {
+    [ ! -x "/opt/pg$1/bin/postgres" ] || return 0
     if have micromamba && [ -w /opt ]; then
-        micromamba create --quiet --yes --prefix /opt/pg17 --channel conda-forge postgresql=17
+        micromamba create --quiet --yes --prefix "/opt/pg$1" --channel conda-forge "postgresql=$1"
     else
-        printf 'test: PostgreSQL 17 is not installed in /opt/pg17; that needs micromamba and root\n' >&2
+        printf 'test: PostgreSQL is not installed in /opt/pg%s; that needs micromamba and root\n' "$1" >&2
     fi
 }
 
@@ -239,7 +239,8 @@ else
     install_firewalls
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_mediawiki
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_redis_versions
-    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_17
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_version 17
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_version 18
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq
     [ "${RUNG_TEST_LONG:-}" != 1 ] || /usr/bin/python3 -c 'import pika' 2>/dev/null || install_packages python3-pika
     frameworks=(ruby-rails ruby-sqlite3 php-laravel-framework)

@@ -35,7 +35,7 @@ pub async fn login(
     let token = match (&arguments.token_file, selection.token()) {
         (Some(path), _) => read_text(path)?,
         (None, Some(token)) => token.to_owned(),
-        (None, None) if io::stdin().is_terminal() => prompt().await.map_err(|error| {
+        (None, None) if io::stdin().is_terminal() => prompt("Token").await.map_err(|error| {
             Failure::new(Code::Usage, "the token was not entered").because(error)
         })?,
         (None, None) => read_text(Path::new("-"))?,
@@ -67,12 +67,12 @@ pub async fn login(
 }
 
 /// Reads a line from the terminal without showing it.
-async fn prompt() -> io::Result<String> {
+pub async fn prompt(label: &str) -> io::Result<String> {
     let original = termios::tcgetattr(io::stdin())?;
     let mut hidden = original.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     termios::tcsetattr(io::stdin(), OptionalActions::Now, &hidden)?;
-    eprint!("Token: ");
+    eprint!("{label}: ");
     let line = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
     let line = tokio::select! {
         line = line => line.unwrap_or_else(|error| Err(error.into())),

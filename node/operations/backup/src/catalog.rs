@@ -67,7 +67,7 @@ impl Catalog {
                 kind: store.kind,
                 folder: store.backup_folder(),
                 shards: u32::try_from(store.shards.len()).unwrap_or(u32::MAX),
-                postgres: store.postgres.clone(),
+                postgres: PostgresRecord { import: None, ..store.postgres.clone() },
                 replica_count: store.replica_count,
             };
             (store.name.clone(), entry)

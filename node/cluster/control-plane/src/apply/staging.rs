@@ -107,6 +107,7 @@ impl Attempt<'_> {
 }
 
 fn refuse_if_changed(live: &DatabaseRecord, staging: &Staging) -> Result<(), Failure> {
+    live.refuse_if_importing()?;
     let is_recovering =
         live.shards.values().any(|it| it.recovery.is_some() && !staging.lost.contains(&it.group));
     if live.groups() == staging.replaces && !is_recovering && !live.postgres.paused {

@@ -12,6 +12,7 @@ mod claims;
 mod cuts;
 mod error;
 mod findings;
+pub mod import;
 mod lease;
 mod manager;
 mod member;
@@ -61,6 +62,7 @@ const DIRECTORY: &str = "pg";
 pub struct Replicas {
     claims: claims::Claims,
     host: Arc<Host>,
+    imports: import::Reports,
     scratch: scratch::ScratchSpace,
     storage: Storage,
     /// By [`replica_name`]. Each entry is written by that actor. The map is also marked as
@@ -89,6 +91,7 @@ impl Replicas {
         let replicas = Self {
             claims: claims::Claims::default(),
             host: Arc::clone(host),
+            imports: import::Reports::default(),
             scratch: scratch::ScratchSpace::new(host.data.join(DIRECTORY)),
             storage: storage.clone(),
             snapshots: watch::Sender::default(),

@@ -53,6 +53,9 @@ pub async fn serve(replicas: Replicas, call: IncomingCall) -> Result<Bytes, Call
         return Ok(Bytes::from(encoding::encode(&report)));
     }
     if let Ok(request) = encoding::decode(&call.body) {
+        return Ok(Box::pin(crate::import::serve(&replicas, request)).await);
+    }
+    if let Ok(request) = encoding::decode(&call.body) {
         return Ok(Bytes::from(encoding::encode(&crate::cuts::serve(&replicas, request).await)));
     }
     let Request { group, question } = encoding::decode(&call.body).map_err(|error| {

@@ -24,6 +24,8 @@ use crate::server::process::{self, Child, Tail};
 use crate::server::settings::tuning::StartupSettings;
 use crate::server::sql::Admin;
 
+/// The libpq service file by which the subscription of an import finds its source.
+pub(crate) const SERVICE_FILE: &str = "service.conf";
 /// How soon a server that starts is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// How long a server may take to end its sessions, to tell the other copies, and to write
@@ -388,6 +390,10 @@ fn command(home: &Home, mode: Mode, groups: &Groups) -> Result<Command, Problem>
         process::command_in(groups, &version.program("postgres"), account, home.path());
     command.arg("-D").arg(home.data());
     command.arg("-c").arg(format!("config_file={}", home.configuration().display()));
+    let service_file = home.path().join(SERVICE_FILE);
+    // It is left only by a crash, and the server must not use it before a majority has its WAL.
+    let _ = std::fs::remove_file(&service_file);
+    command.env("PGSERVICEFILE", service_file);
     if let Some(foreign) = foreign {
         // Another process has the number of the former server by now.
         command.env("PG_GRANDPARENT_PID", foreign.to_string());
