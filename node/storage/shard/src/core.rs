@@ -82,6 +82,8 @@ pub(crate) struct Core {
     pub is_expendable: AtomicBool,
     /// See [`crate::Shard::enable_hidden_columns`].
     pub hides_columns: AtomicBool,
+    /// See [`crate::Shard::set_omits_clauses`].
+    pub omits_clauses: AtomicBool,
     /// See [`crate::Shard::set_migrating`].
     pub is_migrating: AtomicBool,
 }
@@ -178,6 +180,7 @@ impl Core {
             sequences,
             keeps_room: AtomicBool::new(false),
             is_cluster_upgraded: AtomicBool::new(false),
+            omits_clauses: AtomicBool::new(false),
             hides_columns: AtomicBool::new(false),
             is_migrating: AtomicBool::new(false),
             is_expendable: AtomicBool::new(false),

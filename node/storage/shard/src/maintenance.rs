@@ -19,6 +19,11 @@ impl Shard {
         self.core().hides_columns.store(true, Ordering::Relaxed);
     }
 
+    /// See [`Executor::set_omits_clauses`].
+    pub fn set_omits_clauses(&self, omits: bool) {
+        self.core().omits_clauses.store(omits, Ordering::Relaxed);
+    }
+
     /// While set, transactions may block others for [`crate::Limits::migration_time`].
     pub fn set_migrating(&self, is_migrating: bool) {
         self.core().is_migrating.store(is_migrating, Ordering::Relaxed);

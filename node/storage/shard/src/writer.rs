@@ -316,6 +316,7 @@ impl Writer {
         self.claims.clear();
         core.claims.drop_open();
         let executor = &mut self.connected().executor;
+        executor.set_omits_clauses(core.omits_clauses.load(Ordering::Relaxed));
         executor.set_hides_columns(core.hides_columns.load(Ordering::Relaxed));
         executor.note_writes(core.writes.is_read());
         let connection = executor.connection();

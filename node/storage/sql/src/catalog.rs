@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::PgType;
+use crate::schema::declared::Declared;
 
 /// Every relation of one database at one version. There is one schema, `public`.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +55,8 @@ pub struct Relation {
     pub next_column: i16,
     #[serde(default, skip_serializing_if = "RowFormat::is_plain")]
     pub row_format: RowFormat,
+    #[serde(default, skip_serializing_if = "Declared::is_empty")]
+    pub declared: Declared,
 }
 
 /// How a table's stored rows differ from its columns, after changes that did not rewrite them.

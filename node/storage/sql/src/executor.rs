@@ -63,7 +63,7 @@ pub struct Executor {
     catalog_state: CatalogState,
     /// `catalog` was loaded in a transaction that had changed it.
     is_catalog_provisional: bool,
-    hides_columns: bool,
+    catalog_formats: crate::schema::CatalogFormats,
     system: System,
     plans: Plans,
     noted: Noted,
@@ -105,7 +105,7 @@ impl Executor {
             catalog: Arc::default(),
             catalog_state,
             is_catalog_provisional: false,
-            hides_columns: false,
+            catalog_formats: Default::default(),
             plans: Plans::new(),
             noted,
             known_share: None,
@@ -119,7 +119,12 @@ impl Executor {
     /// Lets `ALTER TABLE` add and drop columns without rewriting rows. Releases before cluster
     /// format 20 cannot use such a table.
     pub fn set_hides_columns(&mut self, is_enabled: bool) {
-        self.hides_columns = is_enabled;
+        self.catalog_formats.hides_columns = is_enabled;
+    }
+
+    /// While set, the catalog does not record ignored clauses, which needs cluster format 21.
+    pub fn set_omits_clauses(&mut self, omits: bool) {
+        self.catalog_formats.omits_clauses = omits;
     }
 
     /// Creates the tables of the catalog in an empty database.
@@ -435,8 +440,8 @@ impl Executor {
         self.context.set(context);
         let complete = match statement.body() {
             Body::Statement(ast) => {
-                let (extras, hides) = (statement.extras(), self.hides_columns);
-                schema::execute_schema(&self.connection, &catalog, ast, extras, hides, context)
+                let (extras, formats) = (statement.extras(), self.catalog_formats);
+                schema::execute_schema(&self.connection, &catalog, ast, extras, formats, context)
             }
             Body::Schema(command) => {
                 schema::execute_command(&self.connection, &catalog, command, context)

@@ -13,6 +13,7 @@ mod commands;
 mod comments;
 mod constraints;
 mod create_table;
+pub(crate) mod declared;
 mod drop;
 mod errors;
 mod indexes;
@@ -34,6 +35,7 @@ mod views;
 use rusqlite::Connection;
 use sqlparser::ast::{Query, Select, SelectInto, SetExpr, Statement};
 
+pub(crate) use change::CatalogFormats;
 pub(crate) use commands::{ColumnChange, Renamed, SchemaCommand};
 pub(crate) use maintenance::maintain;
 pub(crate) use schema_table::reload;
@@ -52,12 +54,12 @@ pub(crate) fn execute_schema(
     catalog: &Catalog,
     statement: &Statement,
     extras: &Extras,
-    hides_columns: bool,
+    formats: CatalogFormats,
     context: &Context,
 ) -> Result<Complete, SqlError> {
     atomically(connection, || {
         let mut change = Change::new(connection, catalog, context);
-        change.hides_columns = hides_columns;
+        change.formats = formats;
         change.identities.extend(extras.identities.iter().cloned());
         let (tag, rows) = dispatch(&mut change, statement)?;
         finish(&mut change)?;

@@ -1,11 +1,14 @@
 //! A database as a script that PostgreSQL executes.
 
+mod indexes;
+
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 
 use crate::result::{Formats, Parameters, ResultColumn, RowSink};
 use crate::schema::names::quote_if_needed as quoted;
-use crate::system::{constraint_text, index_texts, type_text};
+use crate::system::{constraint_text, index_texts, read_by, type_text};
 use crate::{
     Catalog, Column, Context, Executor, Identity, Relation, RelationKind, Sequence, SqlError,
 };
@@ -59,6 +62,9 @@ impl Executor {
             .filter_map(|column| column.sequence.as_ref())
             .collect();
         out.write_all(HEAD.as_bytes())?;
+        for extension in catalog.index_extensions() {
+            writeln!(out, "CREATE EXTENSION IF NOT EXISTS {extension};")?;
+        }
         for sequence in catalog.sequences.values() {
             if !identities.contains(&&sequence.name) {
                 let (name, options) = (quoted(&sequence.name), options(sequence));
@@ -73,12 +79,14 @@ impl Executor {
             let columns: Vec<String> = columns.collect();
             writeln!(
                 out,
-                "CREATE TABLE {} (\n    {}\n);",
+                "CREATE TABLE {} (\n    {}\n){};",
                 quoted(&table.name),
-                columns.join(",\n    ")
+                columns.join(",\n    "),
+                table.declared.parameters.clause()
             )?;
         }
         for table in &tables {
+            write_defaults(table, out)?;
             rows(self, table, out)?;
         }
         for sequence in catalog.sequences.values() {
@@ -99,12 +107,13 @@ impl Executor {
     ) -> Result<(), ScriptError> {
         let catalog = self.catalog()?;
         catalog.sequences.values().try_for_each(|sequence| self.write_value(sequence, out))?;
-        for relation in oldest_first(&catalog) {
+        for relation in dependencies_first(&catalog) {
             if let (RelationKind::View, Some(query)) = (relation.kind, &relation.definition) {
                 let columns: Vec<String> =
                     relation.columns.iter().map(|column| quoted(&column.name)).collect();
                 let (name, columns) = (quoted(&relation.name), columns.join(", "));
-                writeln!(out, "CREATE VIEW {name} ({columns}) AS\n{query};")?;
+                let options = relation.declared.parameters.clause();
+                writeln!(out, "CREATE VIEW {name} ({columns}){options} AS\n{query};")?;
             }
             write_comments(relation, out)?;
         }
@@ -145,7 +154,22 @@ impl Executor {
     }
 }
 
-/// Views are younger than the relations that they read.
+/// After `CREATE OR REPLACE`, a view may read one that is younger.
+fn dependencies_first(catalog: &Catalog) -> Vec<&Relation> {
+    let (mut ordered, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut stack = Vec::from_iter(oldest_first(catalog).into_iter().rev().map(|it| (it, false)));
+    while let Some((relation, is_ready)) = stack.pop() {
+        if is_ready {
+            ordered.push(relation);
+        } else if seen.insert(relation.oid) {
+            stack.push((relation, true));
+            let read = relation.definition.iter().flat_map(|_| read_by(relation, catalog));
+            stack.extend(read.filter_map(|oid| Some((&**catalog.relation_by_oid(oid)?, false))));
+        }
+    }
+    ordered
+}
+
 fn oldest_first(catalog: &Catalog) -> Vec<&Relation> {
     let mut relations: Vec<&Relation> = catalog.relations.values().map(|it| &**it).collect();
     relations.sort_by_key(|relation| relation.oid);
@@ -200,8 +224,7 @@ fn column(column: &Column, sequence: Option<&Sequence>) -> String {
         (None, Some(value), _) if column.generated => {
             text += &format!(" GENERATED ALWAYS AS ({value}) STORED");
         }
-        (None, Some(value), _) => text += &format!(" DEFAULT {value}"),
-        (None, None, _) => {}
+        (None, ..) => {}
     }
     if column.not_null {
         text += " NOT NULL";
@@ -209,12 +232,23 @@ fn column(column: &Column, sequence: Option<&Sequence>) -> String {
     text
 }
 
+/// Unlike `CREATE TABLE`, this accepts any expression, and the names of younger relations.
+fn write_defaults(table: &Relation, out: &mut dyn Write) -> io::Result<()> {
+    for column in table.columns.iter().filter(|it| !it.generated) {
+        if let Some(value) = &column.default {
+            let (table, column) = (quoted(&table.name), quoted(&column.name));
+            writeln!(out, "ALTER TABLE {table} ALTER {column} SET DEFAULT {value};")?;
+        }
+    }
+    Ok(())
+}
+
 /// Keys and checks come first, since foreign keys refer to them.
 fn write_constraints(tables: &[&Relation], out: &mut dyn Write) -> io::Result<()> {
     for foreign in [false, true] {
         for table in tables {
             for constraint in &table.constraints {
-                let text = constraint_text(constraint);
+                let text = constraint_text(table, constraint);
                 if text.starts_with("FOREIGN KEY") == foreign {
                     let (table, name) = (quoted(&table.name), quoted(&constraint.name));
                     writeln!(out, "ALTER TABLE {table} ADD CONSTRAINT {name} {text};")?;
@@ -254,6 +288,31 @@ mod tests {
 
     use super::*;
 
+    fn run(executor: &mut Executor, script: &str) {
+        for statement in crate::parse(script).unwrap() {
+            let (none, context) = (Parameters::default(), Context::new("app", "app"));
+            let mut rows = Rows { out: &mut io::sink(), failed: None };
+            let formats = Formats::default();
+            executor.execute(&statement, &[], &none, &formats, &context, &mut rows).unwrap();
+        }
+    }
+
+    #[test]
+    fn indexes_of_an_older_format_are_reported_until_they_are_recreated() {
+        let mut executor = Executor::new(Connection::open_in_memory().unwrap()).unwrap();
+        executor.install().unwrap();
+        run(&mut executor, "CREATE TABLE t (j jsonb, url text, code varchar(9))");
+        let create = "CREATE INDEX a ON t USING gin (j); CREATE INDEX b ON t USING hash (url);
+            CREATE INDEX c ON t (code)";
+        for (omits, expected) in [(true, &["a on t", "b on t"][..]), (false, &[])] {
+            executor.set_omits_clauses(omits);
+            run(&mut executor, create);
+            assert_eq!(executor.catalog().unwrap().size_limited_indexes(), expected);
+            run(&mut executor, "DROP INDEX a, b, c");
+        }
+        assert!(executor.catalog().unwrap().relations["t"].declared.is_empty());
+    }
+
     #[test]
     fn rows_come_before_what_they_are_checked_by() {
         let mut executor = Executor::new(Connection::open_in_memory().unwrap()).unwrap();
@@ -261,12 +320,7 @@ mod tests {
         let made = "CREATE TABLE a (id serial PRIMARY KEY, \"B\" text NOT NULL DEFAULT 'x');
             CREATE TABLE c (id int GENERATED ALWAYS AS IDENTITY, a int REFERENCES a);
             CREATE VIEW v AS SELECT \"B\" FROM a; INSERT INTO a (\"B\") VALUES (E'1\\t2')";
-        for statement in crate::parse(made).unwrap() {
-            let (none, context) = (Parameters::default(), Context::new("app", "app"));
-            let mut rows = Rows { out: &mut io::sink(), failed: None };
-            let formats = Formats::default();
-            executor.execute(&statement, &[], &none, &formats, &context, &mut rows).unwrap();
-        }
+        run(&mut executor, made);
         let mut script = Vec::new();
         executor.write_script(&mut script).unwrap();
         let script = String::from_utf8(script).unwrap();
@@ -274,13 +328,15 @@ mod tests {
         let expected = "\
 CREATE SEQUENCE a_id_seq AS integer START WITH 1 INCREMENT BY 1 MINVALUE 1 MAXVALUE 2147483647;
 CREATE TABLE a (
-    id integer DEFAULT nextval('a_id_seq'::regclass) NOT NULL,
-    \"B\" text DEFAULT 'x'::text NOT NULL
+    id integer NOT NULL,
+    \"B\" text NOT NULL
 );
 CREATE TABLE c (
     id integer GENERATED ALWAYS AS IDENTITY (SEQUENCE NAME c_id_seq START WITH 1 INCREMENT BY 1 MINVALUE 1 MAXVALUE 2147483647) NOT NULL,
     a integer
 );
+ALTER TABLE a ALTER id SET DEFAULT nextval('a_id_seq'::regclass);
+ALTER TABLE a ALTER \"B\" SET DEFAULT 'x'::text;
 COPY a (id, \"B\") FROM stdin;
 1\t1\\t2
 \\.

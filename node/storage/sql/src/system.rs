@@ -27,6 +27,7 @@ use rusqlite::Connection;
 use rusqlite::types::Value;
 
 pub(crate) use definitions::{constraint_text, index_texts};
+pub(crate) use dependencies::read_by;
 pub(crate) use functions::{FUNCTIONS, TABLE_FUNCTIONS, relation_oid, type_text};
 pub(crate) use oid_names::encode_with_names;
 pub(crate) use relations::find;

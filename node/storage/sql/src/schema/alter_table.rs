@@ -127,6 +127,7 @@ fn operate(
         | AlterTableOperation::ReplicaIdentity { .. } => {}
         AlterTableOperation::SetOptionsParens { options } => {
             options.iter().try_for_each(check_option)?;
+            table.declared.parameters.set_all(options);
         }
         other => {
             return Err(SqlError::not_supported(
@@ -466,6 +467,7 @@ fn set_type(
         let options = Options { data_type: Some(data_type.base.clone()), ..Options::default() };
         super::sequences::alter(change, sequence, &options)?;
     }
+    super::declared::retype(table, index, &data_type.base);
     table.columns[index].data_type = data_type;
     Ok(())
 }

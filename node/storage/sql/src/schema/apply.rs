@@ -125,7 +125,7 @@ fn drop_tables(change: &Change<'_>, tables: &[&Arc<Relation>]) -> Result<(), Sql
     Ok(())
 }
 
-fn index_oids(table: &Relation) -> BTreeSet<u32> {
+pub(super) fn index_oids(table: &Relation) -> BTreeSet<u32> {
     let own = table.indexes.iter().map(|index| index.oid);
     own.chain(table.keys().filter_map(|key| key.index_oid)).collect()
 }

@@ -6,11 +6,21 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use sqlparser::ast::{Expr, ObjectName};
 
+use super::declared::{self, Declared};
 use super::sequences::Options;
 use super::{names, translate};
 use crate::{
     Catalog, Context, Relation, RelationKind, Sequence, SqlError, SqlState, TypeUse, catalog_store,
 };
+
+/// What the cluster's format permits a change to store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CatalogFormats {
+    /// See [`crate::Executor::set_hides_columns`].
+    pub hides_columns: bool,
+    /// See [`crate::Executor::set_omits_clauses`].
+    pub omits_clauses: bool,
+}
 
 /// Statements change `after`; [`super::apply`] then makes SQLite's schema follow.
 pub(super) struct Change<'a> {
@@ -25,8 +35,7 @@ pub(super) struct Change<'a> {
     pub identities: VecDeque<Options>,
     /// What its client is told besides.
     pub notices: Vec<String>,
-    /// See [`crate::Executor::set_hides_columns`].
-    pub hides_columns: bool,
+    pub formats: CatalogFormats,
     /// The oids of the tables whose rows must be rewritten.
     pub rebuilt: BTreeSet<u32>,
 }
@@ -41,7 +50,7 @@ impl<'a> Change<'a> {
             values: HashMap::new(),
             identities: VecDeque::new(),
             notices: Vec::new(),
-            hides_columns: false,
+            formats: CatalogFormats::default(),
             rebuilt: BTreeSet::new(),
         }
     }
@@ -68,7 +77,11 @@ impl<'a> Change<'a> {
         }
     }
 
-    pub fn put(&mut self, relation: Relation) {
+    pub fn put(&mut self, mut relation: Relation) {
+        match self.formats.omits_clauses {
+            true => relation.declared = Declared::default(),
+            false => declared::prune(&mut relation),
+        }
         self.after.relations.insert(relation.name.clone(), Arc::new(relation));
     }
 

@@ -7,6 +7,7 @@ use sqlparser::ast::{
 };
 
 use super::change::{Change, missing_column, missing_relation};
+use super::declared::IndexClauses;
 use super::sqlite_text::storage;
 use super::{indexes, names, translate};
 use crate::print::to_sql;
@@ -25,7 +26,7 @@ pub(super) fn add(
             refuse_characteristics(key.characteristics.as_ref(), "primary keys")?;
             indexes::note_parts(change, key.index_type.as_ref(), !key.include.is_empty());
             let columns = key_columns(&key.columns)?;
-            add_primary_key(change, table, key.name.as_ref(), columns)
+            add_primary_key(change, table, key.name.as_ref(), columns, &key.include)
         }
         TableConstraint::Unique(key) => {
             refuse_characteristics(key.characteristics.as_ref(), "unique constraints")?;
@@ -34,7 +35,7 @@ pub(super) fn add(
                 return Err(nulls_not_distinct());
             }
             let columns = key_columns(&key.columns)?;
-            add_key(change, table, key.name.as_ref(), columns, ConstraintKind::Unique)
+            add_key(change, table, key.name.as_ref(), columns, &key.include, ConstraintKind::Unique)
         }
         TableConstraint::Check(check) => add_check(change, table, check),
         TableConstraint::ForeignKey(key) => add_foreign_key(change, table, key),
@@ -112,6 +113,7 @@ fn add_primary_key(
     table: &mut Relation,
     name: Option<&Ident>,
     columns: Vec<String>,
+    include: &[Ident],
 ) -> Result<(), SqlError> {
     if table.primary_key().is_some() {
         return Err(SqlError::new(
@@ -124,7 +126,7 @@ fn add_primary_key(
             column.not_null = true;
         }
     }
-    add_key(change, table, name, columns, ConstraintKind::PrimaryKey)
+    add_key(change, table, name, columns, include, ConstraintKind::PrimaryKey)
 }
 
 /// A primary key or a unique constraint. Its index has its name, so the name must be
@@ -134,6 +136,7 @@ fn add_key(
     table: &mut Relation,
     name: Option<&Ident>,
     columns: Vec<String>,
+    include: &[Ident],
     kind: ConstraintKind,
 ) -> Result<(), SqlError> {
     let is_primary = kind == ConstraintKind::PrimaryKey;
@@ -161,6 +164,8 @@ fn add_key(
         }
     };
     let (oid, index_oid) = (change.oid()?, Some(change.oid()?));
+    let clauses = (!include.is_empty()).then(|| IndexClauses::including(include, table));
+    table.declared.indexes.extend(index_oid.zip(clauses));
     table.constraints.push(Constraint { oid, name, kind, columns, index_oid, not_valid: false });
     Ok(())
 }
@@ -212,8 +217,10 @@ fn add_check(
     let name = constraint_name(table, check.name.as_ref(), second, "check")?;
     let expression = to_sql(crate::analyze::unnested(&check.expr));
     let kind = ConstraintKind::Check { expression };
+    let oid = change.oid()?;
+    table.declared.no_inherit.extend(check.no_inherit.then_some(oid));
     table.constraints.push(Constraint {
-        oid: change.oid()?,
+        oid,
         name,
         kind,
         columns,
@@ -268,8 +275,12 @@ fn add_foreign_key(
         deferrable,
         initially_deferred,
     };
+    let oid = change.oid()?;
+    if key.match_kind == Some(ConstraintReferenceMatchKind::Full) {
+        table.declared.match_full.insert(oid);
+    }
     table.constraints.push(Constraint {
-        oid: change.oid()?,
+        oid,
         name,
         kind,
         columns,

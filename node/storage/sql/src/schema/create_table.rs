@@ -6,6 +6,7 @@ use sqlparser::ast::{
 };
 
 use super::change::Change;
+use super::declared::Declared;
 use super::{columns, constraints, names};
 use crate::analyze;
 use crate::{Column, Relation, RelationKind, SqlError, SqlState};
@@ -30,6 +31,7 @@ pub(super) fn create(
         return from_query(change, name, query, statement).map(Some);
     }
     let mut table = empty(change, name)?;
+    table.declared = Declared::with_options(&statement.table_options);
     if let Some(CreateTableLikeKind::Parenthesized(like) | CreateTableLikeKind::Plain(like)) =
         &statement.like
     {
@@ -58,6 +60,7 @@ fn empty(change: &Change<'_>, name: String) -> Result<Relation, SqlError> {
         comment: None,
         next_column: 1,
         row_format: Default::default(),
+        declared: Declared::default(),
     })
 }
 
@@ -133,7 +136,8 @@ fn from_query(
     let names: Vec<String> =
         statement.columns.iter().map(|column| names::ident(&column.name)).collect();
     let with_data = statement.with_data.as_ref().is_none_or(|with| with.data);
-    let rows = new_from_query(change, name, query, &names)?;
+    let declared = Declared::with_options(&statement.table_options);
+    let rows = new_from_query(change, name, query, &names, declared)?;
     let nothing = format!("SELECT * FROM ({}) LIMIT 0", rows.query);
     Ok(if with_data { rows } else { Rows { query: nothing, ..rows } })
 }
@@ -144,12 +148,13 @@ fn new_from_query(
     name: String,
     query: &Query,
     column_names: &[String],
+    declared: Declared,
 ) -> Result<Rows, SqlError> {
     let translated = analyze::translate_query(query, &change.after, change.context)?;
     if column_names.len() > translated.columns.len() {
         return Err(SqlError::new(SqlState::SYNTAX_ERROR, "too many column names were specified"));
     }
-    let mut table = empty(change, name)?;
+    let mut table = Relation { declared, ..empty(change, name)? };
     for (index, column) in translated.columns.iter().enumerate() {
         let name = column_names.get(index).unwrap_or(&column.name).clone();
         if table.columns.iter().any(|other| other.name.to_lowercase() == name.to_lowercase()) {
@@ -180,7 +185,7 @@ pub(super) fn select_into(
     };
     let name = names::object(&ObjectName::from(parts))?;
     names::check_new(&change.after, &name)?;
-    new_from_query(change, name, query, &[])
+    new_from_query(change, name, query, &[], Declared::default())
 }
 
 /// Puts the rows in; gives their number.

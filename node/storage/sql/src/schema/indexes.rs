@@ -4,6 +4,7 @@ use sqlparser::ast::{CreateIndex, Expr, IndexColumn, IndexType, ObjectName, Orde
 
 use super::change::{Change, missing_relation};
 use super::constraints::nulls_not_distinct;
+use super::declared::IndexClauses;
 use super::{names, translate};
 use crate::print::to_sql;
 use crate::{Index, Relation, SqlError, SqlState, collations};
@@ -37,8 +38,10 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateIndex) -> Result
     for expression in predicate.into_iter() {
         check_mentioned(expression, &table)?;
     }
+    let (oid, clauses) = (change.oid()?, IndexClauses::of(statement, &table));
+    table.declared.indexes.extend(clauses.map(|it| (oid, it)));
     table.indexes.push(Index {
-        oid: change.oid()?,
+        oid,
         name,
         unique: statement.unique,
         keys,

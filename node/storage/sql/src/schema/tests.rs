@@ -28,7 +28,7 @@ fn change(connection: &Connection, text: &str) -> Result<(), SqlError> {
                     &catalog,
                     ast,
                     statement.extras(),
-                    false,
+                    Default::default(),
                     &context,
                 )?;
             }

@@ -3,6 +3,7 @@
 use sqlparser::ast::CreateView;
 
 use super::change::Change;
+use super::declared::Declared;
 use super::names;
 use crate::print::to_sql;
 use crate::{Column, Relation, RelationKind, SqlError, SqlState, analyze};
@@ -43,6 +44,9 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateView) -> Result<
     }
     if let Some(old) = &replaced {
         check_replacement(old, &columns)?;
+        for (new, old) in columns.iter_mut().zip(&old.columns) {
+            new.comment.clone_from(&old.comment);
+        }
     }
     let oid = match &replaced {
         Some(old) => old.oid,
@@ -54,6 +58,7 @@ pub(super) fn create(change: &mut Change<'_>, statement: &CreateView) -> Result<
         kind: RelationKind::View,
         next_column: columns.len() as i16 + 1,
         row_format: Default::default(),
+        declared: Declared::with_options(&statement.options),
         columns,
         constraints: Vec::new(),
         indexes: Vec::new(),

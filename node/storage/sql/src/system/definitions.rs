@@ -1,12 +1,13 @@
 //! Objects as the statements that would make them.
 
-use super::objects::{IndexView, indexes_of};
+use super::objects::{IndexView, included, indexes_of};
 use crate::schema::names::quote_if_needed;
+use crate::schema::sqlite_text::split_key;
 use crate::{Constraint, ConstraintKind, Relation};
 
 /// A constraint as it stands in ALTER TABLE, without the name.
-pub(crate) fn constraint_text(it: &Constraint) -> String {
-    constraint(it, false, "")
+pub(crate) fn constraint_text(table: &Relation, it: &Constraint) -> String {
+    constraint(table, it, false, "")
 }
 
 /// What makes the indexes of a table that no constraint owns.
@@ -21,14 +22,27 @@ pub(super) fn index(table: &Relation, index: &IndexView<'_>, pretty: bool) -> St
         Some(predicate) => format!(" WHERE {}", in_parentheses(predicate)),
         None => String::new(),
     };
+    let clauses = table.declared.indexes.get(&index.oid).cloned().unwrap_or_default();
+    let mut keys = index.keys.clone();
+    for (key, class) in keys.iter_mut().zip(&clauses.classes) {
+        key.insert_str(split_key(key).0.len(), class);
+    }
     format!(
-        "CREATE {}INDEX {} ON {}{} USING btree ({}){condition}",
+        "CREATE {}INDEX {} ON {}{} USING {} ({}){}{}{condition}",
         if index.unique { "UNIQUE " } else { "" },
         quote_if_needed(index.name),
         if pretty { "" } else { "public." },
         quote_if_needed(&table.name),
-        index.keys.join(", ")
+        clauses.method.as_deref().unwrap_or("btree"),
+        keys.join(", "),
+        include(table, index.oid),
+        clauses.parameters.clause()
     )
+}
+
+fn include(table: &Relation, index: u32) -> String {
+    let names = Vec::from_iter(included(table, index).map(|it| quote_if_needed(&it.name)));
+    if names.is_empty() { String::new() } else { format!(" INCLUDE ({})", names.join(", ")) }
 }
 
 fn in_parentheses(expression: &str) -> String {
@@ -37,18 +51,30 @@ fn in_parentheses(expression: &str) -> String {
 }
 
 /// As it stands in CREATE TABLE, without the name. `schema` precedes a referenced table.
-pub(super) fn constraint(constraint: &Constraint, pretty: bool, schema: &str) -> String {
+pub(super) fn constraint(
+    owner: &Relation,
+    constraint: &Constraint,
+    pretty: bool,
+    schema: &str,
+) -> String {
     let names = |columns: &[String]| -> String {
         columns.iter().map(|name| quote_if_needed(name)).collect::<Vec<_>>().join(", ")
     };
     let not_valid = if constraint.not_valid { " NOT VALID" } else { "" };
+    let include = constraint.index_oid.map(|oid| include(owner, oid)).unwrap_or_default();
+    let inherit =
+        if owner.declared.no_inherit.contains(&constraint.oid) { " NO INHERIT" } else { "" };
     match &constraint.kind {
-        ConstraintKind::PrimaryKey => format!("PRIMARY KEY ({})", names(&constraint.columns)),
-        ConstraintKind::Unique => format!("UNIQUE ({})", names(&constraint.columns)),
-        ConstraintKind::Check { expression } if pretty => {
-            format!("CHECK ({expression}){not_valid}")
+        ConstraintKind::PrimaryKey => {
+            format!("PRIMARY KEY ({}){include}", names(&constraint.columns))
         }
-        ConstraintKind::Check { expression } => format!("CHECK (({expression})){not_valid}"),
+        ConstraintKind::Unique => format!("UNIQUE ({}){include}", names(&constraint.columns)),
+        ConstraintKind::Check { expression } if pretty => {
+            format!("CHECK ({expression}){inherit}{not_valid}")
+        }
+        ConstraintKind::Check { expression } => {
+            format!("CHECK (({expression})){inherit}{not_valid}")
+        }
         ConstraintKind::ForeignKey {
             table,
             columns,
@@ -63,6 +89,9 @@ pub(super) fn constraint(constraint: &Constraint, pretty: bool, schema: &str) ->
                 quote_if_needed(table),
                 names(columns)
             );
+            if owner.declared.match_full.contains(&constraint.oid) {
+                text.push_str(" MATCH FULL");
+            }
             for (event, action) in [("UPDATE", on_update), ("DELETE", on_delete)] {
                 if action != "NO ACTION" {
                     text.push_str(&format!(" ON {event} {action}"));

@@ -76,9 +76,7 @@ fn view(rows: &mut Rows<'_>, view: &Relation, catalog: &Catalog) {
     let rule = (REWRITE_CATALOG, rule_oid(view));
     add(rows, rule, (CLASS_CATALOG, view.oid), 0, 'i');
     let text = view.definition.as_deref().unwrap_or_default();
-    let mut read: BTreeSet<u32> = qualified::named_in(text, catalog);
-    read.extend(qualified::references(view, catalog).into_iter().flat_map(|it| it.relations));
-    for oid in read {
+    for oid in read_by(view, catalog) {
         add(rows, rule, (CLASS_CATALOG, oid), 0, 'n');
         let Some(table) = catalog.relation_by_oid(oid) else { continue };
         if let Some(key) = table.primary_key()
@@ -88,6 +86,13 @@ fn view(rows: &mut Rows<'_>, view: &Relation, catalog: &Catalog) {
             add(rows, rule, (CONSTRAINT_CATALOG, key.oid), 0, 'n');
         }
     }
+}
+
+/// The oids of the relations and sequences that a view needs.
+pub(crate) fn read_by(view: &Relation, catalog: &Catalog) -> BTreeSet<u32> {
+    let mut read = qualified::named_in(view.definition.as_deref().unwrap_or_default(), catalog);
+    read.extend(qualified::references(view, catalog).into_iter().flat_map(|it| it.relations));
+    read
 }
 
 /// Whether the view groups by the primary key of `table` and selects its other columns.

@@ -241,7 +241,8 @@ fn index_definition(call: &Call<'_>, system: &System) -> Outcome {
             if column == 0 {
                 return Ok(Value::Text(definitions::index(relation, &index, pretty)));
             }
-            let key = usize::try_from(column - 1).ok().and_then(|place| index.keys.get(place));
+            let keys = index.attributes(relation);
+            let key = usize::try_from(column - 1).ok().and_then(|place| keys.get(place));
             return Ok(Value::Text(key.map_or("", |key| split_key(key).0).to_owned()));
         }
     }
@@ -251,14 +252,14 @@ fn index_definition(call: &Call<'_>, system: &System) -> Outcome {
 fn constraint_definition(call: &Call<'_>, system: &System) -> Outcome {
     let catalog = system.catalog();
     let (oid, pretty) = (integer(call, 0), integer(call, 1) == Some(1));
-    let mut all = catalog.relations.values().flat_map(|relation| &relation.constraints);
-    let found = all.find(|constraint| Some(i64::from(constraint.oid)) == oid);
-    let Some(found) = found else { return Ok(Value::Null) };
+    let found = catalog.relations.values().find_map(|table| {
+        Some((table, table.constraints.iter().find(|it| Some(i64::from(it.oid)) == oid)?))
+    });
+    let Some((table, found)) = found else { return Ok(Value::Null) };
+    let text = |schema| definitions::constraint(table, found, pretty, schema);
     Ok(Value::Text(match needs_schema(system) {
-        true => {
-            qualified::expression(&definitions::constraint(found, pretty, "public."), &catalog)?
-        }
-        false => definitions::constraint(found, pretty, ""),
+        true => qualified::expression(&text("public."), &catalog)?,
+        false => text(""),
     }))
 }
 

@@ -10,6 +10,7 @@ use super::types::{self, Traits};
 use super::{BTREE, HEAP, OWNER, PUBLIC, relations, schema_oid};
 use crate::analyze::type_of_expression;
 use crate::parse::parse_expression;
+use crate::schema::names::quote_if_needed;
 use crate::schema::sqlite_text::split_key;
 use crate::{Column, ConstraintKind, Identity, Index, PgType, Relation, RelationKind, TypeUse};
 
@@ -26,6 +27,20 @@ pub(super) struct IndexView<'a> {
     pub predicate: Option<&'a str>,
 }
 
+/// The `INCLUDE` columns of an index.
+pub(super) fn included(table: &Relation, index: u32) -> impl Iterator<Item = &Column> {
+    let numbers = table.declared.indexes.get(&index).into_iter().flat_map(|it| &it.include);
+    numbers.filter_map(|number| table.columns.iter().find(|it| it.number == *number))
+}
+
+impl IndexView<'_> {
+    /// The keys, followed by the `INCLUDE` columns.
+    pub fn attributes(&self, table: &Relation) -> Vec<String> {
+        let names = included(table, self.oid).map(|it| quote_if_needed(&it.name));
+        self.keys.iter().cloned().chain(names).collect()
+    }
+}
+
 /// All indexes of a table, those of constraints first. The index that finds the rows of a slot
 /// is internal: it follows from the table's comment, and PostgreSQL could not create it.
 pub(super) fn indexes_of(table: &Relation) -> Vec<IndexView<'_>> {
@@ -34,11 +49,7 @@ pub(super) fn indexes_of(table: &Relation) -> Vec<IndexView<'_>> {
         name: &key.name,
         unique: true,
         primary: key.kind == ConstraintKind::PrimaryKey,
-        keys: key
-            .columns
-            .iter()
-            .map(|column| crate::schema::names::quote_if_needed(column))
-            .collect(),
+        keys: key.columns.iter().map(|column| quote_if_needed(column)).collect(),
         predicate: None,
     });
     let is_internal = |index: &Index| index.keys.iter().any(|key| key.starts_with("rung_slot"));
@@ -86,7 +97,7 @@ pub(super) fn classes(rows: &mut Rows<'_>, source: &Source<'_>) {
             row!(rows,
                 oid: index.oid, relname: index.name, relnamespace: PUBLIC, relowner: OWNER,
                 relam: BTREE, relfilenode: index.oid, relpages: 1, reltuples: -1.0,
-                relpersistence: 'p', relkind: 'i', relnatts: index.keys.len() as i32,
+                relpersistence: 'p', relkind: 'i', relnatts: index.attributes(relation).len() as i32,
                 relispopulated: true, relreplident: 'n',
             );
         }
@@ -115,6 +126,9 @@ fn class(rows: &mut Rows<'_>, relation: &Relation, name: &str, schema: u32, sour
         })
     });
     let has_index = relation.keys().next().is_some() || !relation.indexes.is_empty();
+    // `pg_dump` would turn `check_option` into a clause that this engine cannot load.
+    let options = relation.declared.parameters.0.iter().filter(|it| it.0 != "check_option");
+    let options = Vec::from_iter(options.map(|(name, value)| format!("{name}={value}")));
     row!(rows,
         oid: relation.oid, relname: name, relnamespace: schema, relowner: OWNER,
         relam: if is_table { HEAP } else { 0 },
@@ -125,6 +139,7 @@ fn class(rows: &mut Rows<'_>, relation: &Relation, name: &str, schema: u32, sour
         relnatts: last_number(relation), relchecks: checks as i32,
         relhasrules: !is_table, relhastriggers: has_foreign_key || referred,
         relispopulated: true, relreplident: if is_table { 'd' } else { 'n' },
+        reloptions: (!options.is_empty()).then_some(options),
     );
 }
 
@@ -135,7 +150,7 @@ pub(super) fn attributes(rows: &mut Rows<'_>, source: &Source<'_>) {
         }
         dropped_attributes(rows, relation);
         for index in indexes_of(relation) {
-            for (number, key) in (1i16..).zip(&index.keys) {
+            for (number, key) in (1i16..).zip(&index.attributes(relation)) {
                 if let Some(column) = key_attribute(relation, key, source) {
                     attribute(rows, index.oid, &column, number);
                 }
@@ -208,8 +223,9 @@ pub(super) fn indexes(rows: &mut Rows<'_>, source: &Source<'_>) {
         for index in indexes_of(relation) {
             let columns: Vec<Option<&Column>> =
                 index.keys.iter().map(|key| key_column(relation, key)).collect();
-            let numbers: Vec<i16> =
+            let mut numbers: Vec<i16> =
                 columns.iter().map(|column| column.map_or(0, |column| column.number)).collect();
+            numbers.extend(included(relation, index.oid).map(|column| column.number));
             let types: Vec<Option<PgType>> = index
                 .keys
                 .iter()
@@ -225,7 +241,7 @@ pub(super) fn indexes(rows: &mut Rows<'_>, source: &Source<'_>) {
             let has_expression = columns.iter().any(Option::is_none);
             row!(rows,
                 indexrelid: index.oid, indrelid: relation.oid,
-                indnatts: index.keys.len() as i32, indnkeyatts: index.keys.len() as i32,
+                indnatts: numbers.len() as i32, indnkeyatts: index.keys.len() as i32,
                 indisunique: index.unique, indisprimary: index.primary, indimmediate: true,
                 indisvalid: true, indisready: true, indislive: true, indkey: numbers,
                 indcollation: collations, indclass: classes, indoption: options,

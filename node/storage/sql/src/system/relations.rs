@@ -67,6 +67,7 @@ fn read_head(line: &'static str) -> Option<SystemRelation> {
         comment: None,
         next_column: 0,
         row_format: Default::default(),
+        declared: Default::default(),
     });
     Some(SystemRelation { schema, name, relation })
 }
