@@ -77,12 +77,12 @@ pub async fn list(screen: &Screen, client: &Client, what: &str) -> Result<(), Tr
     Ok(())
 }
 
-fn is_postgres_dump(path: &Path) -> bool {
-    let mut magic = [0; 5];
+pub fn starts_with(path: &Path, expected: &[u8]) -> bool {
+    let mut magic = vec![0; expected.len()];
     // Opening a named pipe would block.
     path.is_file()
         && File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
-        && magic == *b"PGDMP"
+        && magic == expected
 }
 
 /// Creates a missing database, on the engine that can load `backup`: a file or an archive.
@@ -96,7 +96,7 @@ pub async fn ensure(
     if !names(&status.db).iter().any(|known| known == database) {
         let name = database.to_owned();
         // Only PostgreSQL's archives have this file.
-        let change = if is_postgres_dump(backup) || backup.join("system").is_file() {
+        let change = if starts_with(backup, b"PGDMP") || backup.join("system").is_file() {
             Change::CreateDatabaseOn { name, engine: Engine::Postgres }
         } else {
             Change::CreateDatabase { name }

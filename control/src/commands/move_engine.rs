@@ -1,8 +1,12 @@
-//! `ctl db move-engine`.
+//! `ctl db move-engine`, and the restore that reverses it.
 
+use std::path::Path;
 use std::time::Duration;
 
-use rung_api::{Change, DatabaseUpgrade, Engine, MoveDone, MoveRequest, Operators, Status};
+use rung_api::{
+    Change, DatabaseUpgrade, Engine, Finding, MoveDone, MoveRequest, Operators, RestoreReport,
+    Severity, Status,
+};
 use rung_proto::{Code, Failure};
 
 use super::{archives, databases};
@@ -10,7 +14,7 @@ use crate::args::{ChangeOptions, Patience};
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
-use crate::render::text::bytes;
+use crate::render::text::{bytes, clean};
 use crate::wire::encode;
 
 const ONLINE_FORMAT: u32 = 20;
@@ -23,6 +27,7 @@ pub async fn run(
     database: &str,
     to: Engine,
     blocking: bool,
+    force: bool,
     mut options: ChangeOptions,
 ) -> Result<Exit, Trouble> {
     if to != Engine::Postgres {
@@ -43,6 +48,7 @@ pub async fn run(
         }
         Some(shard) => shard.archive.as_ref().map(|archive| &archive.dir),
     };
+    check(screen, client, database, force).await?;
     let change =
         Change::UpgradeDatabase { database: database.to_owned(), change: DatabaseUpgrade::Engine };
     let exit = if options.dry_run || options.if_index.is_some() {
@@ -55,12 +61,32 @@ pub async fn run(
         mutation::run(screen, client, change, &options).await?
     };
     if let Some(dir) = archive.filter(|_| !options.dry_run && matches!(exit, Exit::Done)) {
-        screen.note(&format!(
-            "archiving to {dir} has stopped; start a new archive in another directory with `ctl db \
-             archive {database} --to DIR`"
-        ));
+        note_stopped_archive(screen, database, dir);
     }
     Ok(exit)
+}
+
+/// Prints the risks of the move, and refuses one after which clients could not connect.
+async fn check(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+    force: bool,
+) -> Result<(), Failure> {
+    let path = format!("/api/v1/databases/{}/move", encode(database));
+    let findings: Vec<Finding> = client.get(&path).await.unwrap_or_else(|failure| {
+        screen.note(&format!("indexes and connections were not checked: {}", failure.what));
+        Vec::new()
+    });
+    for Finding { severity, message, next, .. } in findings {
+        if severity == Severity::Problem && !force {
+            let next = format!("{next}; --force moves it anyway");
+            return Err(Failure::new(Code::Precondition, message).next(next));
+        }
+        screen.note(&format!("warning: {}", clean(&message)));
+        screen.note(&format!("  next: {next}"));
+    }
+    Ok(())
 }
 
 /// Whether some node runs a version that has only the blocking move.
@@ -84,13 +110,7 @@ async fn move_blocking(
     patience: Patience,
 ) -> Result<Exit, Trouble> {
     let options = || ChangeOptions { dry_run: false, if_index: None, patience };
-    // An existing database may be left from an interrupted move, but it may also be the user's.
-    let (mut next, mut number) = (format!("{database}-next"), 1);
-    while status.db.iter().any(|shard| shard.database == next) {
-        screen.note(&format!("{next} exists; if an interrupted move left it, `ctl db rm` it"));
-        number += 1;
-        next = format!("{database}-next-{number}");
-    }
+    let next = unused_name(screen, database, status);
     let create = Change::CreateDatabaseOn { name: next.clone(), engine: Engine::Postgres };
     mutation::run(screen, client, create, &options()).await?;
     // The rows are loaded through a local server, and the first one may be on another node.
@@ -115,4 +135,64 @@ async fn move_blocking(
     screen.note(&format!("copied {size}; clients were blocked for {seconds:.1} s"));
     let replace = Change::ReplaceDatabase { name: database.to_owned(), by: next };
     mutation::run(screen, client, replace, &options()).await
+}
+
+/// A name for the database that will replace this one.
+fn unused_name(screen: &Screen, database: &str, status: &Status) -> String {
+    // An existing database may be left from an interrupted move, but it may also be the user's.
+    let (mut next, mut number) = (format!("{database}-next"), 1);
+    while status.db.iter().any(|shard| shard.database == next) {
+        screen.note(&format!("{next} exists; if an interrupted move left it, `ctl db rm` it"));
+        number += 1;
+        next = format!("{database}-next-{number}");
+    }
+    next
+}
+
+/// Runs `load` on the database. If that is on PostgreSQL and `file` is a backup of the embedded
+/// engine, it loads a new embedded database instead, which then takes over the name.
+pub async fn restore(
+    screen: &Screen,
+    client: &Client,
+    database: &str,
+    file: Option<&Path>,
+    load: impl AsyncFnOnce(&str) -> Result<RestoreReport, Trouble>,
+) -> Result<RestoreReport, Trouble> {
+    if !file.is_some_and(|it| archives::starts_with(it, b"SQLite format 3\0")) {
+        return load(database).await;
+    }
+    let status: Status = client.get("/api/v1/status").await?;
+    let old = status.db.iter().find(|it| it.database == database && it.engine == Engine::Postgres);
+    let Some(old) = old else { return load(database).await };
+    screen.note(&format!("{database} returns to the embedded engine, which wrote this backup"));
+    let next = unused_name(screen, database, &status);
+    let patience = Patience { timeout: None };
+    let options = ChangeOptions { dry_run: false, if_index: None, patience };
+    let switch = async {
+        let report = load(&next).await?;
+        // The reason for the return may be that PostgreSQL does not start.
+        screen.note(&match databases::back_up(client, database, None).await {
+            Ok(backup) => format!("the last backup of PostgreSQL is {}", backup.path),
+            Err(failure) => format!("warning: PostgreSQL was not backed up: {}", failure.what),
+        });
+        let replace = Change::ReplaceDatabase { name: database.to_owned(), by: next.clone() };
+        mutation::run(screen, client, replace, &options).await?;
+        Ok(report)
+    };
+    let result = Box::pin(switch).await;
+    if result.is_err() {
+        // After a switch, nothing has this name.
+        let remove = Change::RemoveDatabase { name: next, backup: None };
+        let _ = mutation::run(screen, client, remove, &options).await;
+    } else if let Some(archive) = &old.archive {
+        note_stopped_archive(screen, database, &archive.dir);
+    }
+    result
+}
+
+fn note_stopped_archive(screen: &Screen, database: &str, dir: &str) {
+    screen.note(&format!(
+        "archiving to {dir} has stopped; start a new archive in another directory with `ctl db \
+         archive {database} --to DIR`"
+    ));
 }

@@ -114,6 +114,9 @@ pub struct DatabaseTop {
     /// Their age is the time for which they were seen to hold the write lock.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub past_blockers: Vec<super::SqlSession>,
+    /// The number of open connections of each user.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub clients: std::collections::BTreeMap<String, usize>,
 }
 
 /// Where the queries of one node's clients ran, with `[db] reads = "replicas"`.

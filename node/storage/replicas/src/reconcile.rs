@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rung_api::soft::{CopyState, Shared};
 use rung_control_plane::queries::databases::{Blobs, copies};
 use rung_control_plane::state::ShardRecord;
-use rung_control_plane::state::staging::replaced_by;
+use rung_control_plane::state::staging::{predecessor, replaced_by};
 use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_proto::NodeId;
@@ -42,7 +42,7 @@ pub fn shard_of<'a>(record: &ReplicaRecord, state: &'a State) -> Option<&'a Shar
 /// The new record of a staged replica, once the database has switched to its group. The database
 /// may have moved on since, if this node was down.
 pub fn switched(record: &ReplicaRecord, state: &State) -> Option<ReplicaRecord> {
-    let (database, group) = (replaced_by(&record.database)?, record.group);
+    let (database, group) = (predecessor(&record.database)?, record.group);
     let renamed = ReplicaRecord { database: database.to_owned(), ..record.clone() };
     let has_group =
         |it: &ShardRecord| it.group == group || it.retired.iter().any(|it| it.group == group);

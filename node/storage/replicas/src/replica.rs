@@ -127,6 +127,12 @@ impl Actor for ReplicaActor {
             cx.finish();
         }
         if let Some(replica) = &replica {
+            if let Some(open) = &mut self.open
+                && self.record.database != replica.record.database
+            {
+                // These tasks work under the former name.
+                (open.backup, open.fence_check) = (ReplicaBackup::default(), None);
+            }
             self.record.database.clone_from(&replica.record.database);
             self.handle_damage(replica, &now);
         }

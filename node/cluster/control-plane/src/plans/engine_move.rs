@@ -1,18 +1,23 @@
-//! The plan that moves an embedded database to PostgreSQL under traffic.
+//! Plans that move a database to the other engine.
 
+use rung_api::Engine;
 use rung_proto::{Code, Failure};
 
 use super::database_upgrade::{CREATE_MS, job, wait};
-use super::databases::{database_subject, find_shard};
+use super::databases::{database_subject, find_database, find_shard, vote_step};
 use super::{Planned, STEP_MS};
 use crate::queries::databases::{copies, postgres};
 use crate::queries::view::View;
+use crate::state::command::{Command, DatabaseCommand};
 use crate::state::database_upgrades::{
-    MoveStep, UpgradeCommand, UpgradeJob, UpgradeWork, command, move_target,
+    self, MoveStep, UpgradeCommand, UpgradeJob, UpgradeWork, command, move_target,
 };
 use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::staging::predecessor;
 use crate::state::{DatabaseRecord, State, StoreKind};
 
+/// The first format in which an embedded database can replace one on PostgreSQL.
+const RETURN_FORMAT: u32 = 21;
 const COPY_MS: u64 = 24 * 3_600_000;
 /// The move is rolled back if its last round pauses clients for longer.
 const MAX_PAUSE_MS: u64 = 10_000;
@@ -82,5 +87,50 @@ pub(super) fn plan(
             // If there was no fence, the first run has left the writer alone.
             run("stop tracking changes", MoveStep::Unfence, u64::MAX),
         ],
+    }))
+}
+
+/// Replaces a database with one on the other engine, into which the client has loaded the data.
+pub(super) fn replace(name: &str, by: &str, state: &State) -> Result<Planned, Failure> {
+    let (old, new) = (find_database(Some(name), state)?, find_database(Some(by), state)?);
+    let refusal = Failure::new(Code::Precondition, format!("{by} cannot replace {name}"));
+    let engine = match (old.kind, new.kind) {
+        (StoreKind::Database, StoreKind::Postgres) => "PostgreSQL",
+        (StoreKind::Postgres, StoreKind::Database)
+            if state.format >= RETURN_FORMAT && predecessor(by) == Some(name) =>
+        {
+            if let Some(other) = state.inactive_store(old.owner()) {
+                let next = format!("run `ctl db upgrade {} --finish` first", old.owner());
+                return Err(refusal.because(format!("{} is retained", other.name)).next(next));
+            }
+            "the embedded engine"
+        }
+        _ => {
+            return Err(refusal
+                .because(
+                    "the engines must differ; leaving PostgreSQL needs a restore, and format 21",
+                )
+                .next("use `ctl db move-engine` or `ctl db restore`"));
+        }
+    };
+    let mut result = format!("{name} runs on {engine}");
+    let declared = state.apps.get(name).and_then(|app| app.manifest()?.db?.engine);
+    if declared == Some(Engine::Postgres) && new.kind == StoreKind::Database {
+        result += "; warning: remove engine = \"postgres\" from rung.toml before the next deploy";
+    }
+    let serves = match state.format >= database_upgrades::FORMAT {
+        true => Work::DatabaseUpgrade(UpgradeWork::Reopened { store: name.to_owned() }),
+        false => Work::DatabaseServes { database: name.to_owned() },
+    };
+    let serves = StepRecord::new(format!("wait for the database {name}"), serves, CREATE_MS);
+    let change = DatabaseCommand::Replace { by: by.to_owned() };
+    Ok(Some(NewOperation {
+        kind: "db-replace".to_owned(),
+        summary: format!("move the database {name} to {engine}"),
+        result,
+        subjects: vec![database_subject(name), database_subject(by)],
+        initial: vec![Command::Database { database: name.to_owned(), change }],
+        steps: [serves].into_iter().chain(vote_step(vec![name.to_owned()], state)).collect(),
+        compensation: Vec::new(),
     }))
 }

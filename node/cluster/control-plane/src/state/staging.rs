@@ -85,6 +85,11 @@ pub fn replaced_by(store: &str) -> Option<&str> {
     store.strip_prefix(PREFIX)
 }
 
+/// The database whose name a store may take over: `ctl` loads it as `NAME-next` or `NAME-next-2`.
+pub fn predecessor(store: &str) -> Option<&str> {
+    replaced_by(store).or_else(|| Some(store.rsplit_once("-next")?.0))
+}
+
 impl Staging {
     pub fn new(
         node: NodeId,

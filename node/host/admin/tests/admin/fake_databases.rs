@@ -102,6 +102,7 @@ fn database_top() -> DatabaseTop {
     DatabaseTop {
         replica_reads: Vec::new(),
         sessions: Vec::new(),
+        clients: Default::default(),
         past_blockers: Vec::new(),
         nodes: vec![node],
         statements: vec![statement],

@@ -17,7 +17,7 @@ use rung_host::machine::limits::Usage;
 pub use self::actor::spec;
 use self::budget::Budget;
 
-const DEFAULT_MAX_CONNECTIONS: usize = 200;
+pub const DEFAULT_MAX_CONNECTIONS: usize = 200;
 
 fn max_connections(database: &DatabaseRecord) -> usize {
     let setting = database.postgres.settings.get("max_connections");

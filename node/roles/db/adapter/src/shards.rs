@@ -43,7 +43,7 @@ fn failure(error: SqlError) -> Failure {
     }
 }
 
-fn operator(role: &DbRole, database: &str) -> Result<Operator, Failure> {
+pub fn operator(role: &DbRole, database: &str) -> Result<Operator, Failure> {
     let state = role.host.control.state();
     match state.database(database).map(|it| it.kind) {
         Some(StoreKind::Database) => {}

@@ -17,6 +17,8 @@ use crate::DbRole;
 
 /// Statements that each node tells.
 const MOST: usize = 20;
+/// The first format with [`DatabaseTop::clients`].
+const CLIENTS_FORMAT: u32 = 21;
 const ASK: Duration = Duration::from_secs(3);
 
 /// Statements that are looked at for advice on keys.
@@ -93,6 +95,10 @@ fn counted(role: &DbRole, most: usize) -> DatabaseTop {
             .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
         replica_reads: server.proxy.replica_reads(role.host.name()),
+        clients: match state.format >= CLIENTS_FORMAT {
+            true => server.port.connections_by_user(),
+            false => Default::default(),
+        },
         ..DatabaseTop::default()
     }
 }
@@ -124,6 +130,9 @@ pub async fn gather(role: &DbRole, most: usize) -> DatabaseTop {
         all.slow.extend(answer.slow);
         all.sessions.extend(answer.sessions);
         all.past_blockers.extend(answer.past_blockers);
+        for (user, count) in answer.clients {
+            *all.clients.entry(user).or_default() += count;
+        }
         all.hot.extend(answer.hot);
         all.replica_reads.extend(answer.replica_reads);
     }

@@ -31,9 +31,9 @@ impl Operator {
         Ok(Self { hands, context: Context::new(database, database) })
     }
 
-    /// Boxed, as [`Operator::tell`], so that other crates do not compile once more all that a
+    /// Boxed, as `tell`, so that other crates do not compile once more all that a
     /// session can do.
-    fn catalog(&mut self) -> BoxFuture<'_, Result<Catalog, SqlError>> {
+    pub fn catalog(&mut self) -> BoxFuture<'_, Result<Catalog, SqlError>> {
         let schema = asking::schema(&mut self.hands.first, &self.context);
         schema.map_ok(|(_, catalog)| catalog).boxed()
     }
