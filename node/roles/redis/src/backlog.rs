@@ -102,8 +102,11 @@ impl Database<'_> {
                 meta.is_some()
             }
             Library::Rq => {
-                keys.waiting = all(&["queue:%"]);
-                keys.scheduled = Some(all(&["scheduled:%"]));
+                // A worker that starts during `rq suspend` exits with an error.
+                let flag = key("suspended");
+                let is_paused = self.store.peek(Key::new(self.number, flag.as_bytes())).is_some();
+                keys.waiting = all(if is_paused { &[] } else { &["queue:%"] });
+                keys.scheduled = Some(all(if is_paused { &[] } else { &["scheduled:%"] }));
                 keys.running = Some(all(&["wip:%", "queue:%:intermediate", "ready:%"]));
                 let registry = self.get::<Set>(&key("queues"))?;
                 registry.is_some_and(|it| it.contains(key("queue:%").as_bytes()))

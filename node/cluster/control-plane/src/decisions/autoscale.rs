@@ -2,7 +2,7 @@
 //! processes of an app.
 //!
 //! [`decide`] is a pure function of what is seen and of a short [`Memory`]. How many
-//! processes the load needs is worked out in `jobs` and `depth` for workers and in `requests`
+//! processes the load needs is worked out in `jobs` for workers and in `requests`
 //! for web processes. What they share is here: how fast the number may follow.
 //!
 //! - Up at once, but a step at most doubles the number or adds four, and waits until the
@@ -21,10 +21,12 @@ use rung_bundle::Instances;
 mod depth;
 mod discovery;
 mod groups;
+mod held_back;
 mod jobs;
 mod meter;
 mod queues;
 mod requests;
+mod scale_in;
 mod spread;
 
 pub use depth::Depth;
@@ -102,7 +104,7 @@ pub struct Memory {
     changed_ms: u64,
     complete_ms: Option<u64>,
     jobs: jobs::Work,
-    depth: depth::Trend,
+    scale_in: Option<scale_in::Delay>,
     /// Since when no node has reported a source of a worker's jobs.
     unreported_ms: Option<u64>,
     requests: requests::Pace,
@@ -134,7 +136,9 @@ pub fn decide(seen: &Seen, memory: &mut Memory) -> Decision {
     memory.look(seen, current);
     let need = match &seen.load {
         Load::Jobs(Some(jobs)) if seen.is_fresh(jobs.at_ms) => memory.jobs.need(seen, jobs),
-        Load::Depth(Some(depth)) if seen.is_fresh(depth.at_ms) => memory.depth.need(seen, depth),
+        Load::Depth(Some(depth)) if seen.is_fresh(depth.at_ms) => {
+            memory.jobs.need_for_backlog(seen, depth)
+        }
         Load::Requests(Some(requests)) if seen.is_fresh(requests.at_ms) => {
             let settled = memory.has_settled(seen, requests::SETTLE_MS);
             memory.requests.need(seen, requests, settled)
@@ -162,6 +166,13 @@ pub fn decide(seen: &Seen, memory: &mut Memory) -> Decision {
         let (wanted, why) = down(seen, memory, &need);
         (wanted, memory.requests.futility(seen.now_ms).filter(|_| wanted == current).unwrap_or(why))
     };
+    if memory.delays_scale_in(seen, wanted < current) {
+        let why = format!(
+            "{why} The scale-in to {wanted} waits for the running jobs, because the backlog does \
+             not show which workers have them."
+        );
+        return Decision { wanted: current, sees: need.sees, why };
+    }
     if wanted != seen.wanted {
         memory.changed_ms = seen.now_ms;
         memory.complete_ms = None;
@@ -312,6 +323,20 @@ impl Memory {
         while self.needed.front().is_some_and(|(at, _)| is_over(*at)) {
             self.needed.pop_front();
         }
+    }
+
+    /// Whether a scale-in that is due must wait for running jobs.
+    fn delays_scale_in(&mut self, seen: &Seen, is_due: bool) -> bool {
+        self.scale_in = match seen.load {
+            Load::Depth(Some(Depth { running: Some(running), .. }))
+                if is_due && !self.jobs.held_back.has_short_jobs() =>
+            {
+                let delay = self.scale_in.unwrap_or(scale_in::Delay::new(seen.now_ms, running));
+                delay.observe(seen.now_ms, running)
+            }
+            _ => None,
+        };
+        self.scale_in.is_some()
     }
 
     /// The most that was needed within the window.

@@ -1,16 +1,17 @@
-//! How many workers a backlog needs when only its depth is known.
+//! Converts the samples of a backlog into the counters of a queue, so that one rule scales both.
 //!
-//! Job libraries have no timely throughput counter for each queue. So workers are added while the
-//! depth falls too slowly, and removed according to the jobs in progress.
+//! Redis counts arrivals. For SQL, throughput is estimated from the changes between two samples.
 
 use rung_api::backlog::Sample;
 
 use super::jobs::target_ms;
-use super::{Need, Seen};
-use crate::state::words::{count, duration};
+use super::{Jobs, Seen};
+use crate::state::words::count;
 
-/// The longest time for which a number of workers is observed before it may grow.
-const MAX_TRIAL_MS: u64 = 15_000;
+/// An equal sample is not reported again. After this time, every source has taken another.
+const RESAMPLED_MS: u64 = 2_500;
+/// How many scale-in delays the last worker stays for jobs that are too short to be sampled.
+const LINGER_WINDOWS: u64 = 12;
 
 /// The sum of a worker's queues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,12 +23,17 @@ pub struct Depth {
     pub running: Option<u64>,
     pub nearly_due: u64,
     pub oldest_ms: u64,
+    /// Whether `oldest_ms` is a job's age, and not the time since the backlog was last empty.
+    pub has_ages: bool,
+    /// A counter of arrivals, if the source has one.
+    pub arrived: Option<u64>,
 }
 
 impl Depth {
     pub(super) fn of(sample: &Sample, at_ms: u64) -> Self {
         let mut sum =
             Self { at_ms, running: sample.counts_running.then_some(0), ..Self::default() };
+        (sum.has_ages, sum.arrived) = (sample.has_ages, sample.arrived);
         for queue in &sample.queues {
             sum.waiting = sum.waiting.saturating_add(queue.ready);
             sum.running = sum.running.map(|running| running.saturating_add(queue.unacked));
@@ -37,7 +43,30 @@ impl Depth {
         sum
     }
 
-    fn describe(&self) -> String {
+    fn is_saturated(&self, seen: &Seen) -> bool {
+        self.waiting > 0 && self.oldest_ms >= target_ms(seen) / 2
+    }
+
+    fn total(&self) -> u64 {
+        self.waiting.saturating_add(self.running.unwrap_or(0))
+    }
+
+    /// The jobs that have arrived since an earlier sample; without a counter, a low estimate.
+    fn arrivals_since(&self, before: &Self) -> u64 {
+        let counted = match (before.arrived, self.arrived) {
+            (Some(before), Some(now)) => now.saturating_sub(before),
+            // Jobs start in order, so the age of the oldest shows which part is still waiting.
+            _ if self.has_ages => {
+                let left_ms = self.oldest_ms.saturating_sub(self.at_ms - before.at_ms);
+                let left = (left_ms as f64 / before.oldest_ms.max(1) as f64).min(1.0);
+                self.waiting.saturating_sub((before.waiting as f64 * left).ceil() as u64)
+            }
+            _ => 0,
+        };
+        counted.max(self.total().saturating_sub(before.total()))
+    }
+
+    pub(super) fn describe(&self) -> String {
         let mut text = format!("The backlog has {}", count(self.waiting, "waiting job"));
         text.extend(self.running.map(|running| format!(" and {running} in progress")));
         if self.nearly_due > 0 {
@@ -47,70 +76,108 @@ impl Depth {
     }
 }
 
+/// Jobs per second: those that arrive, and those that one worker finishes.
+#[derive(Clone, Copy)]
+pub(super) struct Rates {
+    pub arrivals: f64,
+    pub speed: Option<f64>,
+}
+
 /// What earlier samples have shown.
 #[derive(Clone, Debug, Default)]
-pub struct Trend {
+pub struct Estimator {
+    jobs: Jobs,
     /// The jobs that one worker was seen to run at once.
     concurrency: f64,
-    /// The workers at the time when a job was last taken, or none waited. Later ones may still be
-    /// loading, and must not be mistaken for busy.
-    proven: u32,
-    last_waiting: u64,
-    trial: Option<Trial>,
+    /// When a sample last had waiting jobs, when one had any, and when a worker was last wanted.
+    waiting_ms: u64,
+    nonempty_ms: u64,
+    wanted_ms: Option<u64>,
+    /// Whether the last worker was needed again soon after it had stopped.
+    stopped_early: bool,
 }
 
-/// A period in which jobs wait, and the number of workers is constant.
-#[derive(Clone, Copy, Debug)]
-struct Trial {
-    since_ms: u64,
-    workers: u32,
-    peak: u64,
-}
-
-impl Trend {
-    pub(super) fn need(&mut self, seen: &Seen, depth: &Depth) -> Need {
-        // Half of the target is left for new workers to start.
-        let budget_ms = target_ms(seen).div_ceil(2);
-        let late = depth.waiting > 0 && depth.oldest_ms >= budget_ms;
-        self.observe(seen, depth, late);
-        let (waiting, wanted) = (depth.waiting as f64, f64::from(seen.wanted));
-        let for_all_jobs = match depth.running {
-            Some(running) => (waiting + running as f64) / self.concurrency,
-            None if depth.waiting > 0 => waiting + f64::from(self.proven),
-            // Utilization is unknown, so scale-in is gradual.
-            None => wanted / 2.0,
-        };
-        let growth = self.trial.filter(|_| late).map_or(1.0, |trial| {
-            let elapsed_ms = seen.now_ms.saturating_sub(trial.since_ms);
-            if elapsed_ms < budget_ms.min(MAX_TRIAL_MS) {
-                return 1.0;
+impl Estimator {
+    pub(super) fn jobs(&mut self, seen: &Seen, depth: &Depth, rates: Rates) -> Jobs {
+        let (last, at_ms) = (self.jobs, depth.at_ms);
+        let before = last.backlog.filter(|it| it.at_ms <= at_ms).unwrap_or(*depth);
+        let is_repeated =
+            Depth { at_ms, ..before } == *depth && at_ms - before.at_ms < RESAMPLED_MS;
+        if is_repeated && last.backlog.is_some() {
+            return last;
+        }
+        self.observe(seen, &before, depth);
+        let arrived = depth.arrivals_since(&before);
+        let mut finished = before.total().saturating_add(arrived).saturating_sub(depth.total());
+        let (held, consumers) = match depth.running {
+            Some(running) => (running, (running as f64 / self.concurrency).ceil() as u32),
+            None if before.waiting == 0 => {
+                (self.busy(seen, depth, finished, seen.serving, rates), seen.serving)
             }
-            let drained_per_ms = (trial.peak - depth.waiting) as f64 / elapsed_ms as f64;
-            (waiting / drained_per_ms / budget_ms as f64).max(1.0)
-        });
-        let idle = depth.waiting == 0 && depth.running == Some(0) && depth.nearly_due == 0;
-        let processes = for_all_jobs.min(wanted.max(1.0) * growth).ceil().max(1.0);
-        let aim = match seen.wanted {
-            0 => "would run the jobs".to_owned(),
-            _ => format!("would start all waiting jobs within {}", duration(target_ms(seen))),
+            None => {
+                // Jobs that are taken beyond the usual rate are the first jobs of new workers.
+                let each = rates.speed.unwrap_or(0.0) * (at_ms - before.at_ms) as f64 / 1e3;
+                let first = (finished as f64 - each * f64::from(last.consumers)).round() as u32;
+                let loaded = last.consumers.saturating_add(first).min(seen.serving);
+                finished = finished.saturating_sub(loaded.saturating_sub(last.consumers).into());
+                (self.busy(seen, depth, finished, loaded, rates), loaded)
+            }
         };
-        let (processes, sees) = (if idle { 0.0 } else { processes }, depth.describe());
-        Need { processes, idle, late, useless: None, undo_to: None, ceiling: None, aim, sees }
+        self.jobs = Jobs {
+            at_ms,
+            arrived: last.arrived.saturating_add(arrived),
+            finished: last.finished.saturating_add(finished),
+            ready: depth.waiting,
+            held,
+            oldest_ms: depth.oldest_ms,
+            consumers,
+            scheduled: depth.nearly_due,
+            backlog: Some(*depth),
+            ..Jobs::default()
+        };
+        self.jobs
     }
 
-    fn observe(&mut self, seen: &Seen, depth: &Depth, is_saturated: bool) {
-        let each = depth.running.unwrap_or(0) as f64 / f64::from(seen.serving.max(1));
-        self.concurrency = each.max(if is_saturated { 1.0 } else { self.concurrency.max(1.0) });
-        if self.last_waiting == 0 || depth.waiting < self.last_waiting {
-            self.proven = seen.serving;
+    /// Estimates the busy workers for a source that does not count running jobs.
+    fn busy(&self, seen: &Seen, depth: &Depth, finished: u64, loaded: u32, rates: Rates) -> u64 {
+        let loaded = u64::from(loaded);
+        if depth.is_saturated(seen) || depth.waiting > 0 && finished == 0 {
+            return loaded;
         }
-        self.last_waiting = depth.waiting;
-        self.trial = match self.trial {
-            _ if depth.waiting == 0 => None,
-            Some(trial) if trial.workers == seen.wanted => {
-                Some(Trial { peak: trial.peak.max(depth.waiting), ..trial })
-            }
-            _ => Some(Trial { since_ms: seen.now_ms, workers: seen.wanted, peak: depth.waiting }),
-        };
+        // Speed is measured only while jobs wait, so the estimate fades until some do.
+        let windows =
+            depth.at_ms.saturating_sub(self.waiting_ms) as f64 / seen.window_ms.max(1) as f64;
+        let occupied = |speed: f64| (rates.arrivals / speed / (1.0 + windows)).round() as u64;
+        depth.arrived.and(rates.speed).map_or(loaded / 2, occupied).min(loaded)
+    }
+
+    fn observe(&mut self, seen: &Seen, before: &Depth, depth: &Depth) {
+        let each = depth.running.unwrap_or(0) as f64 / f64::from(seen.serving.max(1));
+        self.concurrency =
+            each.max(if depth.is_saturated(seen) { 1.0 } else { self.concurrency.max(1.0) });
+        if depth.waiting > 0 {
+            self.waiting_ms = depth.at_ms;
+        }
+        if depth.total() > 0 {
+            self.nonempty_ms = depth.at_ms;
+        }
+        if seen.wanted > 0 {
+            self.wanted_ms = Some(seen.now_ms);
+            self.stopped_early &= before.running.min(depth.running) == Some(0);
+        } else {
+            self.stopped_early = depth.arrived.is_none()
+                && depth.waiting > 0
+                && self.wanted_ms.is_some_and(|at_ms| seen.now_ms - at_ms < seen.window_ms);
+        }
+    }
+
+    pub(super) fn concurrency(&self) -> f64 {
+        self.concurrency
+    }
+
+    /// Whether an empty backlog probably hides jobs that start and finish between two samples.
+    pub(super) fn may_miss_jobs(&self, seen: &Seen) -> bool {
+        self.stopped_early
+            && seen.now_ms.saturating_sub(self.nonempty_ms) / LINGER_WINDOWS < seen.window_ms
     }
 }

@@ -8,6 +8,8 @@
 
 use rung_proto::NodeId;
 
+use super::depth::{Depth, Estimator, Rates};
+use super::held_back::HeldBack;
 use super::meter::{Meter, kept};
 use super::{Need, Seen};
 use crate::state::words::{count, duration, rate};
@@ -48,11 +50,22 @@ pub struct Jobs {
     pub scheduled: u64,
     /// Whether the first waiting job is due later, so that a worker would only hold it.
     pub next_is_scheduled: bool,
+    /// The sample from which this is derived, unless the queue is on AMQP.
+    pub backlog: Option<Depth>,
+}
+
+impl Jobs {
+    /// Whether the counters miss the jobs that arrive and finish between two samples.
+    pub(super) fn is_estimate(&self) -> bool {
+        self.backlog.is_some_and(|depth| depth.arrived.is_none())
+    }
 }
 
 /// What was learnt of a queue and its workers. All sums forget.
 #[derive(Clone, Debug, Default)]
 pub struct Work {
+    estimator: Estimator,
+    pub(super) held_back: HeldBack,
     meter: Meter<3>,
     /// The last figures, and how many workers there were then.
     heard: Option<(Jobs, f64)>,
@@ -105,6 +118,23 @@ impl Done {
 }
 
 impl Work {
+    pub(super) fn need_for_backlog(&mut self, seen: &Seen, depth: &Depth) -> Need {
+        let rates =
+            Rates { arrivals: self.arrived / self.watched_s.max(1.0), speed: self.pressed.speed() };
+        let jobs = self.estimator.jobs(seen, depth, rates);
+        let mut need = Need { sees: depth.describe(), ..self.need(seen, &jobs) };
+        if need.idle && self.estimator.may_miss_jobs(seen) {
+            need.idle = false;
+            need.sees.push_str(" Its recent jobs were too short to appear in samples.");
+        }
+        need
+    }
+
+    /// The jobs that a worker runs at once. On AMQP, further ones may only be prefetched.
+    fn slots(&self, jobs: &Jobs) -> f64 {
+        jobs.backlog.map_or(1.0, |_| self.estimator.concurrency())
+    }
+
     pub(super) fn need(&mut self, seen: &Seen, jobs: &Jobs) -> Need {
         let active = active(seen, jobs);
         self.learn(seen, jobs, active);
@@ -112,6 +142,11 @@ impl Work {
         let speed = self.speed(jobs, active);
         let (processes, aim) = match speed {
             Some(speed) => self.enough(seen, jobs, speed),
+            // The next sample measures the speed.
+            None if jobs.backlog.is_some() => {
+                let workers = (there / self.slots(jobs)).min(f64::from(seen.wanted.max(1)));
+                (workers, "would run the jobs".to_owned())
+            }
             // Some find out before there are many.
             None if seen.wanted < SCOUTS => {
                 let aim = "would show how long a job takes".to_owned();
@@ -131,13 +166,16 @@ impl Work {
             false => processes,
         };
         // A short job needs so small a part of a worker that it would be rounded to none.
-        let needs_one = jobs.ready > 0 || jobs.scheduled > 0;
+        let needs_one = there > 0.0 || jobs.scheduled > 0;
         let processes = if needs_one { processes.max(1.0) } else { processes };
         let idle = there == 0.0 && !self.comes && jobs.scheduled == 0;
         let sees = describe(seen, jobs, speed.filter(|_| active > 0.0));
         let late = jobs.oldest_ms > target_ms(seen);
         let processes = if idle { 0.0 } else { processes };
-        Need { processes, idle, late, useless, undo_to: None, ceiling: None, aim, sees }
+        let mut need =
+            Need { processes, idle, late, useless, undo_to: None, ceiling: None, aim, sees };
+        self.held_back.apply(seen, jobs, &mut need);
+        need
     }
 
     /// Whether nothing shows that more workers would have work: the workers hold a stock of
@@ -177,18 +215,45 @@ impl Work {
         let keep = kept(passed_s, ARRIVALS_S);
         self.done = self.done * keep + finished;
         self.returned = self.returned * keep + returned;
-        let same = finished == 0.0 && returned == 0.0 && before.held > 0 && jobs.held > 0;
+        // Workers that poll a backlog can be overloaded although no sample shows a running job.
+        let is_behind =
+            jobs.backlog.is_some() && before.ready > 0 && jobs.oldest_ms > target_ms(seen);
+        // Without a counter, arrivals mask the jobs that have finished.
+        if jobs.is_estimate()
+            && jobs.ready >= before.ready.max(1)
+            && finished == 0.0
+            && jobs.oldest_ms < target_ms(seen) / 2
+        {
+            return;
+        }
+        let hides_running = jobs.backlog.is_some_and(|depth| depth.running.is_none());
+        let is_busy = |jobs: &Jobs| jobs.held > 0 && (jobs.ready > 0 || !hides_running);
+        let same =
+            finished == 0.0 && returned == 0.0 && (is_behind || is_busy(&before) && is_busy(jobs));
         self.silent_s = if same { self.silent_s + passed_s } else { 0.0 };
         // What is given back tells nothing of how long a job takes.
         if returned > finished || active == 0.0 {
             return;
         }
         match (before.ready, jobs.ready) {
-            (0, 0) => self.relaxed.add(finished, active.min(jobs.held as f64), passed_s),
+            (0, 0) if !hides_running && !jobs.is_estimate() => {
+                self.relaxed.add(
+                    finished,
+                    active.min(jobs.held as f64 / self.slots(jobs)),
+                    passed_s,
+                );
+            }
+            // Even if workers were idle in between, they are at least this fast.
+            (1.., 0)
+                if self.pressed.speed().is_some_and(|it| finished > it * active * passed_s)
+                    && jobs.backlog.is_some() =>
+            {
+                self.pressed.add(finished, active.max(were_active), passed_s);
+            }
             // Nobody knows for how long there was enough to do.
             (0, _) | (_, 0) => {}
             // Processes that have only just started have nothing to show.
-            _ if jobs.held == 0 && finished == 0.0 => {}
+            _ if jobs.held == 0 && finished == 0.0 && !is_behind => {}
             _ => self.pressed.add(finished, active.midpoint(were_active), passed_s),
         }
     }
@@ -218,8 +283,11 @@ impl Work {
         // What came and still waits is not counted twice.
         let waits = jobs.ready as f64;
         let comes = (self.arrived - waits).max(0.0) / self.watched_s.max(ARRIVALS_S / 3.0);
+        // Late jobs cannot rely on workers that have finished none for so long.
+        let is_stuck = jobs.oldest_ms > target_ms && self.silent_s > target_s / 2.0;
+        let speed = if is_stuck { 0.0 } else { speed };
         // Each has one job in hand and begins others for as long as one may wait.
-        let needed = (there + comes * target_s) / (1.0 + speed * target_s);
+        let needed = (there + comes * target_s) / (self.slots(jobs) + speed * target_s);
         let aim = match jobs.ready {
             0 => "would keep up with incoming jobs".to_owned(),
             _ => format!("would start all waiting jobs within {}", duration(target_ms)),
@@ -233,7 +301,7 @@ impl Work {
         let left_s = (target_s - start_up_s).max(target_s / 2.0);
         let needed = have + (needed - have) * target_s / left_s;
         // Nobody waits for more than one worker for each job.
-        (needed.min(there.max(1.0)), aim)
+        (needed.min((there / self.slots(jobs)).max(1.0)), aim)
     }
 }
 

@@ -11,6 +11,7 @@ mod comparison;
 mod crowd;
 pub mod queue;
 mod replay;
+mod scenarios;
 mod traces;
 pub mod web;
 

@@ -417,12 +417,12 @@ proptest! {
         looks in proptest::collection::vec(any::<([u64; 8], [u32; 4])>(), 1..40),
         (min, more) in (0_u32..500, 0_u32..500),
         target_wait_ms in any::<Option<u64>>(),
-        web in any::<bool>(),
+        (web, backlog) in any::<(bool, bool)>(),
     ) {
         let bounds = Instances { min, max: min + more };
         let (mut memory, mut wanted, mut now_ms) = (Memory::default(), min, 0_u64);
         for ([pause, a, b, c, d, e, f, g], [starting, serving, failing, consumers]) in looks {
-            now_ms = now_ms.saturating_add(pause % 400_000);
+            now_ms = now_ms.saturating_add(pause % if backlog { 31_000 } else { 400_000 });
             let load = if web {
                 let told = Balancer {
                     node: NodeId(a % 3), dc: (f % 3).to_string(), since_ms: b % 2, in_flight: c,
@@ -431,11 +431,16 @@ proptest! {
                 let serving = [("0".to_owned(), serving), ((g % 2).to_string(), consumers)].into();
                 let (at_ms, balancers) = (now_ms, vec![told; 2]);
                 Load::Requests(Some(Requests { at_ms, balancers, serving, are_movable: true, sessions: None }))
+            } else if backlog {
+                Load::Depth(Some(Depth {
+                    at_ms: now_ms, waiting: b >> (a % 64), running: (a % 3 > 0).then_some(c >> (f % 64)),
+                    nearly_due: d, oldest_ms: g, has_ages: a % 5 > 1, arrived: (a % 7 > 2).then_some(e),
+                }))
             } else {
                 Load::Jobs(Some(Jobs {
                     at_ms: now_ms, node: NodeId(a % 2), since_ms: 1, arrived: b, finished: c,
                     returned: d, ready: e, held: f, oldest_ms: g, consumers,
-                    scheduled: a, next_is_scheduled: b % 2 == 0,
+                    scheduled: a, next_is_scheduled: b % 2 == 0, backlog: None,
                 }))
             };
             let seen = Seen {

@@ -46,7 +46,7 @@ impl Score {
 }
 
 /// Prints the table, and returns the scores of Rung and KEDA for each trace and source.
-fn compare(seeds: Range<u64>) -> (Vec<Score>, Vec<Score>) {
+fn compare(seeds: Range<u64>, list_lengths: &[u32]) -> (Vec<Score>, Vec<Score>) {
     let runs: Vec<_> = seeds.map(traces::all).collect();
     let rows = || (0..runs[0].len()).flat_map(|trace| Source::ALL.map(|source| (trace, source)));
     let scores = |rule: fn(&Trace, Source, u32) -> Outcome, setting| {
@@ -57,7 +57,7 @@ fn compare(seeds: Range<u64>) -> (Vec<Score>, Vec<Score>) {
     };
     let ours = scores(rung, 1);
     let overall = Score::mean(&ours);
-    let candidates = LIST_LENGTHS.map(|length| (length, scores(keda, length)));
+    let candidates = Vec::from_iter(list_lengths.iter().map(|it| (it, scores(keda, *it))));
     for (length, theirs) in &candidates {
         overall.print(&format!("mean | listLength {length}"), Score::mean(theirs));
     }
@@ -76,9 +76,17 @@ fn compare(seeds: Range<u64>) -> (Vec<Score>, Vec<Score>) {
 }
 
 #[test]
+fn rung_is_late_less_often_with_fewer_workers() {
+    let (ours, theirs) = compare(0..1, &[1]);
+    let (ours, theirs) = (Score::mean(&ours), Score::mean(&theirs));
+    assert!(ours.late_percent < theirs.late_percent);
+    assert!(ours.worker_seconds <= 0.9 * theirs.worker_seconds);
+}
+
+#[test]
 #[ignore = "long"]
 fn published_table() {
-    compare(PUBLISHED_SEEDS);
+    compare(PUBLISHED_SEEDS, &LIST_LENGTHS);
 }
 
 /// Prints the input of `scripts/bench/bench-workers.py`.

@@ -161,8 +161,8 @@ impl Queue {
                     at_ms,
                     waiting,
                     running,
-                    nearly_due: 0,
                     oldest_ms,
+                    ..Depth::default()
                 }));
             }
             Load::Jobs(Some(Jobs {

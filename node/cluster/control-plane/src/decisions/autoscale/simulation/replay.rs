@@ -149,6 +149,9 @@ impl<'a> Pool<'a> {
                 waiting: self.waiting(),
                 running: (source != Source::RedisWaiting).then_some(running),
                 oldest_ms,
+                has_ages,
+                arrived: matches!(source, Source::Redis | Source::RedisWaiting)
+                    .then_some(self.arrived as u64),
                 ..Depth::default()
             }));
         }
