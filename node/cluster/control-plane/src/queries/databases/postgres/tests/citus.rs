@@ -135,6 +135,9 @@ fn citus_is_unloaded_only_if_the_extension_cannot_exist() {
     assert_eq!(world.change(SPLIT, |_| false), (OperationState::RolledBack, vec![0]));
     assert_eq!((&world.shop().postgres.citus, world.shop().shards[&0].citus_major), (&None, None));
     world.start_error = None;
-    assert_eq!(world.change(ShardChange::Enable, |_| true).0, OperationState::RolledBack);
+    world.change(ShardChange::Enable, |job| *job == CitusJob::CheckRoles);
+    assert_eq!(world.shop().postgres.citus, None);
+    let (outcome, _) = world.change(ShardChange::Enable, |job| *job == CitusJob::Install);
+    assert_eq!(outcome, OperationState::RolledBack);
     assert!(world.shop().postgres.citus.is_some());
 }
