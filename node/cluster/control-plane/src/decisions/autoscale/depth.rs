@@ -89,6 +89,8 @@ pub struct Estimator {
     jobs: Jobs,
     /// The jobs that one worker was seen to run at once.
     concurrency: f64,
+    /// The workers that may have a job, even if they are not healthy yet. Others are still loading.
+    proven: u64,
     /// When a sample last had waiting jobs, when one had any, and when a worker was last wanted.
     waiting_ms: u64,
     nonempty_ms: u64,
@@ -109,6 +111,8 @@ impl Estimator {
         self.observe(seen, &before, depth);
         let arrived = depth.arrivals_since(&before);
         let mut finished = before.total().saturating_add(arrived).saturating_sub(depth.total());
+        let proven = if before.waiting == 0 { seen.serving.into() } else { self.proven };
+        self.proven = proven.saturating_add(finished).min(seen.wanted.into());
         let (held, consumers) = match depth.running {
             Some(running) => (running, (running as f64 / self.concurrency).ceil() as u32),
             None if before.waiting == 0 => {
@@ -142,7 +146,7 @@ impl Estimator {
     fn busy(&self, seen: &Seen, depth: &Depth, finished: u64, loaded: u32, rates: Rates) -> u64 {
         let loaded = u64::from(loaded);
         if depth.is_saturated(seen) || depth.waiting > 0 && finished == 0 {
-            return loaded;
+            return self.proven;
         }
         // Speed is measured only while jobs wait, so the estimate fades until some do.
         let windows =

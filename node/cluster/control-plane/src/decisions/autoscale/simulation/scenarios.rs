@@ -79,3 +79,14 @@ fn a_pause_is_explained_and_workers_that_poll_are_not_limited_after_it() {
     poll(&mut group, &mut waiting, 1_000, 0.5);
     assert!(10_000.0 - waiting > 0.95 * 3_000.0, "{waiting}: {:?}", group.changes);
 }
+
+#[test]
+fn each_long_job_gets_a_worker_even_if_workers_take_jobs_before_they_are_healthy() {
+    for (jobs, load_s) in (2..8).flat_map(|jobs| [(jobs, 0.1), (jobs, 3.0)]) {
+        let trace = Trace { load_s, end_s: 0.0, ..Trace::new("", vec![(0.3, 600.0); jobs]) };
+        for source in Source::ALL {
+            let waits_s = rung(&trace, source, 1).waits_s;
+            assert!(waits_s[jobs - 1] < 30.0, "{source:?}, load of {load_s} s: {waits_s:?}");
+        }
+    }
+}
