@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_proto::NodeId;
 
-use crate::decisions::rollout::probation::Trial;
+use crate::decisions::rollout::probation::{Trial, rejected_release};
 use crate::decisions::scheduler::processes::{Group, Layout};
 use crate::decisions::{projects, rollout};
 use crate::queries::roles;
@@ -185,6 +185,11 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
     if let Some(trial) = trial.filter(|it| it.retains_old(group, state, view)) {
         new.truncate(trial.candidate(group, state).is_none().into());
         surplus.retain(|seen| seen.fresh);
+    } else if let Some(rejected) = process.and_then(|_| rejected_release(&app.name, state)) {
+        new.retain(
+            |it| !matches!(it, Command::PlaceInstance { release, .. } if *release == rejected),
+        );
+        surplus.retain(|seen| seen.fresh || app.target(seen.dc) != Some(rejected));
     }
     commands.extend(new);
     // A process that only moves for balance stays until its replacement is healthy.

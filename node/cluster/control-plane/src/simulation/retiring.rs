@@ -47,7 +47,9 @@ fn operations_drain_workers_that_are_already_retiring() {
     for asked in [fixed, bounds, deploy_with_workers("notes", 2, 0, 4), set_env("notes"), remove] {
         let mut world = before.clone();
         run(&mut world, asked);
-        assert_eq!(world.state().processes_of("notes", Some("resize")).count(), 0);
+        // A worker that ran on probation may have taken a job, so it retires too.
+        let mut left = world.state().processes_of("notes", Some("resize"));
+        assert!(left.all(|it| it.retiring && !before.state().instances.contains_key(&it.id)));
     }
     let node = retiring(&before)[0];
     let mut world = before.clone();

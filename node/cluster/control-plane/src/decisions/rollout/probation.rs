@@ -66,6 +66,23 @@ fn is_stopped(app: Option<&AppRecord>, name: &str, new: &Worker) -> bool {
         || new.instances.max == 0 && old.is_none_or(|old| old.instances != new.instances)
 }
 
+fn find<'a>(operation: &'a OperationRecord, app: &str) -> Option<&'a Probation> {
+    operation.steps.iter().find_map(|step| match &step.work {
+        Work::Probation(it) if it.app == app => Some(&**it),
+        _ => None,
+    })
+}
+
+/// The release of a failed change. It is still the target where the rollback has not arrived, but
+/// its workers must replace no more old ones.
+pub(crate) fn rejected_release(app: &str, state: &State) -> Option<u32> {
+    let undoing = state.operations.values().filter(|it| it.undoing && !it.state.is_finished());
+    let has_restored_variables = |it: &OperationRecord| {
+        it.kind == "env" && it.current_step().is_some_and(|(index, _)| index > 0)
+    };
+    undoing.filter(|it| !has_restored_variables(it)).find_map(|it| Some(find(it, app)?.release))
+}
+
 /// The probation of one worker type in a running operation.
 pub(crate) struct Trial<'a> {
     operation: &'a OperationRecord,
@@ -91,10 +108,7 @@ impl<'a> Trial<'a> {
         let running = state.operations.values().filter(|it| !it.state.is_finished());
         running.filter(|it| !it.undoing).find_map(|operation| {
             let steps = || operation.steps.iter();
-            let probation = steps().find_map(|step| match &step.work {
-                Work::Probation(it) if it.app == app => Some(it),
-                _ => None,
-            })?;
+            let probation = find(operation, app)?;
             let index = probation.workers.iter().position(|it| it == worker)?;
             let bit = 1_u64.checked_shl(u32::try_from(index).ok()?)?;
             let is_probation = |step: &StepRecord| matches!(step.work, Work::Probation(_));

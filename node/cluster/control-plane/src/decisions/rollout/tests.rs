@@ -42,7 +42,8 @@ impl World {
 
     fn deploy(&mut self, release: ReleaseRecord) {
         let change = Change::Deploy { bundle: release.digest };
-        let prepared = Prepared { release: Some(release), ..Prepared::default() };
+        let verifiers = [(rung_proto::Role::Queue, "verifier".to_owned())].into();
+        let prepared = Prepared { release: Some(release), verifiers, ..Prepared::default() };
         self.start(&change, prepared);
     }
 
@@ -56,7 +57,12 @@ impl World {
     }
 
     fn start(&mut self, change: &Change, prepared: Prepared) {
-        let operation = plan(change, prepared, &self.machine.state, &self.view).unwrap().unwrap();
+        let mut operation =
+            plan(change, prepared, &self.machine.state, &self.view).unwrap().unwrap();
+        // No store runs here.
+        operation.steps.retain(|it| {
+            !matches!(it.work, Work::DatabaseServes { .. } | Work::ReplicasVote { .. })
+        });
         self.commit(Command::StartOperation(Box::new(operation)));
         self.settle();
     }
