@@ -3,6 +3,8 @@
 
     cargo test -p rung-control-plane --lib trace_for_a_real_cluster -- --ignored --nocapture >target/trace
     scripts/bench.sh workers target/trace
+
+It needs python3-pika and python3-redis.
 """
 
 import argparse
