@@ -155,7 +155,7 @@ impl Attempt<'_> {
                         self.keep_local_defaults();
                     }
                     self.speak(*format);
-                    if reached.contains(&crate::queries::store_variables::FORMAT) {
+                    if reached.contains(&crate::state::store_variables::FORMAT) {
                         let apps = Vec::from_iter(self.machine.state.apps.keys().cloned());
                         for app in &apps {
                             self.settle_legacy_stores(app);

@@ -22,7 +22,6 @@ pub mod roles;
 pub mod sandbox;
 pub mod services;
 pub mod storage;
-pub mod store_variables;
 pub mod upgrade;
 pub mod view;
 pub mod volumes;

@@ -78,6 +78,7 @@ mod scheduling;
 pub mod sealed;
 pub mod secrets;
 pub mod staging;
+pub mod store_variables;
 mod stores;
 mod transfers;
 pub mod upgrade;

@@ -275,7 +275,7 @@ impl Attempt<'_> {
                 cache.scope = deployed.map_or(CacheScope::Cluster, |cache| cache.scope);
             }
         }
-        release.legacy_stores = crate::queries::store_variables::inherited(name, state);
+        release.legacy_stores = crate::state::store_variables::inherited(name, state);
         app.releases.insert(number, release);
         app.last_release = number;
         if state.format >= crate::state::release_history::FORMAT {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 
 use super::{Attempt, refuse};
-use crate::queries::bindings::bound_roles;
-use crate::queries::store_variables;
+use crate::state::rules::verifier;
 use crate::state::sealed::Sealed;
 use crate::state::secrets::{EnvRecord, SavedEnv};
+use crate::state::store_variables;
 use crate::state::{AppRecord, StagedEnv};
 
 impl Attempt<'_> {
@@ -56,7 +56,8 @@ impl Attempt<'_> {
         let pending = secrets.saved_env.get(name).into_iter().chain(secrets.staged_env.get(name));
         let mut names = old.env_names.clone();
         names.extend(pending.flat_map(|env| env.names.clone()));
-        let (mut app, existing) = (old.clone(), bound_roles(state, name));
+        let (mut app, mut existing) = (old.clone(), Role::ALL.to_vec());
+        existing.retain(|role| verifier(state, *role, name).is_some());
         for release in app.releases.values_mut() {
             release.settle_legacy_stores(&names, &existing);
         }

@@ -181,7 +181,7 @@ pub(super) fn remove(name: &str, backup: Option<&str>, state: &State) -> Result<
     let uses = |app: &&AppRecord| {
         database.kind.name_for(&app.name) == name
             && (!database.kind.is_sql()
-                || crate::queries::store_variables::DATABASE.is_used_by(app, state))
+                || crate::state::store_variables::DATABASE.is_used_by(app, state))
     };
     if let Some(app) = state.apps.values().find(uses) {
         let app = &app.name;

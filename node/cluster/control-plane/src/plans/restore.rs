@@ -507,7 +507,7 @@ impl Planner<'_> {
             maintenance: saved.maintenance,
             blocked: saved.blocked.iter().copied().collect(),
         };
-        if self.state.format >= crate::queries::store_variables::FORMAT {
+        if self.state.format >= crate::state::store_variables::FORMAT {
             // The app uses the stores that it used at the time of the backup.
             let stores = self.request.stores.iter().map(|store| store.kind.role());
             let has_cache = saved.releases.values().any(|it| it.manifest.cache.is_some());

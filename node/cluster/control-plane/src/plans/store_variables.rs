@@ -3,9 +3,9 @@
 use rung_api::{Change, Finding};
 
 use super::STEP_MS;
-use crate::queries::store_variables::{Binding, STORES, inherited};
 use crate::state::command::Command;
 use crate::state::operation::{NewOperation, StepRecord, Work};
+use crate::state::store_variables::{Binding, STORES, inherited};
 use crate::state::{AppRecord, ReleaseRecord, State};
 
 pub(super) fn add_warnings(change: &Change, operation: &mut NewOperation, state: &State) {

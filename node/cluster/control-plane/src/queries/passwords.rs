@@ -13,15 +13,7 @@ use crate::queries::view::View;
 use crate::state::State;
 use crate::state::bindings::ByRole;
 use crate::state::passwords::PasswordChange;
-use crate::state::rules::{Credential, rules};
-
-/// The verifier of an app, or of a database without one, for a role.
-pub fn verifier<'a>(state: &'a State, role: Role, owner: &str) -> Option<&'a str> {
-    match rules(role).credential? {
-        Credential::Store(kind) => Some(&state.databases.get(&kind.name_for(owner))?.verifier),
-        Credential::App => state.apps.get(owner)?.verifiers.get(&role).map(String::as_str),
-    }
-}
+pub use crate::state::rules::verifier;
 
 /// The `#ID` of each accepted password, or an empty string, beginning with the current one.
 pub fn ids(verifier: &str) -> impl Iterator<Item = &str> {

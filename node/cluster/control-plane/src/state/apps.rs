@@ -59,7 +59,7 @@ pub struct ReleaseRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<u32>,
     /// The stores that override the app's own variables without a section, because they did before
-    /// format 21. `None` until then; see [`crate::queries::store_variables`].
+    /// format 21. `None` until then; see [`crate::state::store_variables`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub legacy_stores: Option<BTreeSet<Role>>,
 }

@@ -2,7 +2,7 @@
 
 use rung_proto::Role;
 
-use crate::state::StoreKind;
+use crate::state::{State, StoreKind};
 
 /// How long a node must be down before what it owns is placed elsewhere.
 pub const NODE_GRACE_MS: u64 = 3_000;
@@ -34,6 +34,14 @@ pub enum Credential {
     Store(StoreKind),
     /// In the app's record.
     App,
+}
+
+/// The verifier of an app, or of a database without one, for a role.
+pub fn verifier<'a>(state: &'a State, role: Role, owner: &str) -> Option<&'a str> {
+    match rules(role).credential? {
+        Credential::Store(kind) => Some(&state.databases.get(&kind.name_for(owner))?.verifier),
+        Credential::App => state.apps.get(owner)?.verifiers.get(&role).map(String::as_str),
+    }
 }
 
 /// How one role is placed.

@@ -92,7 +92,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     findings.extend(isolation_finding(&state, view));
     findings.extend(rung_control_plane::queries::sandbox::finding(&state, view));
     findings.extend(rung_control_plane::queries::containers::finding(&state, view));
-    findings.extend(rung_control_plane::queries::store_variables::findings(&state));
+    findings.extend(rung_control_plane::state::store_variables::findings(&state));
     findings.extend(running.roles.iter().flat_map(|role| role.findings(&state, view)));
     findings.extend(running.subsystems.iter().flat_map(|it| it.findings(&state, view)));
     let timing = node.settings.timing();

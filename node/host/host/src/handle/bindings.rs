@@ -18,8 +18,8 @@ use rung_bundle::manifest::project::SEALED_PREFIX;
 use rung_control_plane::State;
 use rung_control_plane::queries::bindings::bound_roles;
 use rung_control_plane::queries::passwords::{current_ids, current_login_name, current_name};
-use rung_control_plane::queries::store_variables::{Binding, STORES};
 use rung_control_plane::state::command::Environment;
+use rung_control_plane::state::store_variables::{Binding, STORES};
 use rung_proto::{Code, Failure, InstanceId, Role};
 
 use self::secret_cache::SecretCache;

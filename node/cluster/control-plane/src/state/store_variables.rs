@@ -10,7 +10,7 @@ use rung_api::{Finding, Severity};
 use rung_bundle::Manifest;
 use rung_proto::Role;
 
-use crate::queries::passwords::verifier;
+use crate::state::rules::verifier;
 use crate::state::{AppRecord, ReleaseRecord, State};
 
 /// The cluster format from which releases record their legacy stores.
