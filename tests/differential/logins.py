@@ -212,6 +212,7 @@ class Site:
             self.dump("bad.dump")
             execute(self.source, f"DROP OWNED BY {role}; DROP ROLE {role}")
             self.ctl("db restore shop bad.dump --replace --keep-roles", fails=True, says=cause)
+            expect(attempt(self.url("shop"), COUNT), [(100,)])
 
     def from_a_laptop(self):
         token = self.node.ctl("operator", "create", "ada", "--role", "admin").strip()

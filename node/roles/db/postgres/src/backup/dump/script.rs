@@ -11,6 +11,8 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+
 use super::mapping::Mapping;
 use super::mentions::Survey;
 use super::{column_options, properties};
@@ -303,6 +305,9 @@ async fn append(
 /// Blanks out the `COMMIT` that `pg_restore` writes last, before a comment and a `psql` command.
 fn remove_final_commit(script: &File) -> io::Result<()> {
     const COMMIT: &[u8] = b"\nCOMMIT;\n";
+    // Newer versions of `pg_restore` leave their output in append mode, in which Linux ignores
+    // the offset of this and every later edit.
+    fcntl_setfl(script, fcntl_getfl(script)? - OFlags::APPEND)?;
     let length = script.metadata()?.len();
     let mut tail = vec![0; length.min(512) as usize];
     let start = length - tail.len() as u64;
@@ -356,6 +361,14 @@ mod tests {
         ] {
             assert_eq!(classify(line), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn the_commit_is_also_removed_from_a_file_in_append_mode() {
+        let mut file = tempfile::Builder::new().append(true).tempfile().unwrap();
+        file.write_all(b"SELECT;\nCOMMIT;\n").unwrap();
+        remove_final_commit(file.as_file()).unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap().trim_end(), "SELECT;");
     }
 
     proptest! {
