@@ -98,8 +98,8 @@ async fn a_container_outlives_the_shutdown_of_a_program_behind_a_launcher() {
     let volume = volume::path(&bench.root.join("web"), "app", 1);
     fs::create_dir_all(&volume).unwrap();
     let script = "echo 'trap \"sleep 0.1; touch /data/stopped\" TERM; \"$@\" & wait' >/server\n\
-                  cp /busybox /flock\n\
-                  exec /flock /lock /busybox sh -c '/busybox sh /server \"$@\"; :' sh \"$@\"";
+                  cp /busybox /time\n\
+                  exec /time /busybox sh -c '/busybox sh /server \"$@\"; :' sh \"$@\"";
     let spec = image(&bench, 1, script, "[volume]\ndirs = ['/data']");
     let spec = InstanceSpec { volume: Some(1), ..spec };
     bench.reconcile(&[&spec]);
