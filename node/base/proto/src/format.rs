@@ -25,7 +25,7 @@
 //! | 18 | 0.5 | watched rollouts, blocked addresses, settings of the request queue, retained variables, effects of steps, restores that switch all stores at once, undoing of sharding, `ctl grow` |
 //! | 19 | 0.6 | read leases, current reads by default, regions and homes of apps, outcomes of requests, new backup chains after a revert |
 //! | 20 | 0.7 | hidden columns, planner statistics, online moves to PostgreSQL, backlogs in Redis and SQL, Redis renames and padding without values, pool demands, sampled trial restores, strict health checks, watched variables, database sessions, preferred homes, named and adopted volumes of projects, read barriers on data streams |
-//! | 21 | 0.8 | headers and immutable files of `[static]`, port checks, unwatched changes of variables |
+//! | 21 | 0.8 | headers and immutable files of `[static]`, port checks, unwatched changes of variables, legacy stores, declared index clauses, returns to the embedded engine, probation of workers, arrivals in backlogs, database logins, imports, floating addresses |
 
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 21;
