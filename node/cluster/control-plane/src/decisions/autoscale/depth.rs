@@ -111,11 +111,12 @@ impl Estimator {
         self.observe(seen, &before, depth);
         let arrived = depth.arrivals_since(&before);
         let mut finished = before.total().saturating_add(arrived).saturating_sub(depth.total());
-        let proven = if before.waiting == 0 { seen.serving.into() } else { self.proven };
+        let is_new_backlog = before.waiting == 0 || last.backlog.is_none();
+        let proven = if is_new_backlog { seen.serving.into() } else { self.proven };
         self.proven = proven.saturating_add(finished).min(seen.wanted.into());
         let (held, consumers) = match depth.running {
             Some(running) => (running, (running as f64 / self.concurrency).ceil() as u32),
-            None if before.waiting == 0 => {
+            None if is_new_backlog => {
                 (self.busy(seen, depth, finished, seen.serving, rates), seen.serving)
             }
             None => {

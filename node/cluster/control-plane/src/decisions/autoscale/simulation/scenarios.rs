@@ -90,3 +90,14 @@ fn each_long_job_gets_a_worker_even_if_workers_take_jobs_before_they_are_healthy
         }
     }
 }
+
+#[test]
+fn a_worker_counts_as_busy_if_jobs_wait_in_the_first_sample() {
+    let mut group = Group::new("1..6", Some(5_000), 500);
+    for _ in 0..10_000 / STEP_MS {
+        let processes = Processes { serving: group.wanted, ..Processes::default() };
+        let depth = |at_ms| Depth { at_ms, waiting: 2, oldest_ms: at_ms, ..Depth::default() };
+        group.step(processes, |at_ms| Load::Depth(Some(depth(at_ms))));
+    }
+    assert_eq!(group.wanted, 3);
+}
