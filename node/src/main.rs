@@ -229,6 +229,7 @@ async fn serve(
             .next("check the disk, then start the node again"));
     }
     tracing::info!(node = name, "stopping");
+    node.announce_shutdown().await;
     if tokio::time::timeout(STOP, stop(&node, roles, &storage, admin)).await.is_err() {
         tracing::warn!("the graceful shutdown timed out; exiting");
     }

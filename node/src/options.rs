@@ -72,6 +72,10 @@ pub struct Options {
     /// In the settings file: `proxy_protocol` under [listen] [default: none]
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     pub proxy_protocol: Option<Vec<String>>,
+    /// How long the load balancer keeps serving after /readyz?role=lb has turned to 503 for a
+    /// drain, an upgrade or a shutdown, up to 15s [default: 0s]
+    #[arg(long, value_name = "DURATION")]
+    pub shutdown_delay: Option<String>,
     /// Address for remote ctl, with TLS and operator tokens, such as 0.0.0.0:7443, or `none`
     /// [default: none]
     #[arg(long, value_name = "IP:PORT")]
@@ -111,10 +115,10 @@ pub struct Options {
     #[arg(long, value_name = "BOOL")]
     pub read_leases: Option<bool>,
     /// TOML settings file; command-line options take precedence. Keys: name, dc, bind, advertise,
-    /// public, public_bind, port_offset, roles, cluster, round_trip, admin, metrics, cdn_disk,
-    /// read_leases, otlp_endpoint; under [listen]: `http = 80`, https, dns, `postgres = true`; under [db]: slow_statement,
-    /// scrub_every, scrub_rate; under [limits]: data_threads, max_connections, max_streams,
-    /// buffer_memory, app_memory
+    /// public, public_bind, floating, shutdown_delay, port_offset, roles, cluster, round_trip,
+    /// admin, metrics, cdn_disk, read_leases, otlp_endpoint; under [listen]: `http = 80`, https,
+    /// dns, `postgres = true`; under [db]: slow_statement, scrub_every, scrub_rate; under [limits]:
+    /// data_threads, max_connections, max_streams, buffer_memory, app_memory
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Mesh address of a node in the cluster to join; an existing member uses it to reconnect
@@ -156,6 +160,8 @@ pub struct SettingsFile {
     advertise: Option<String>,
     public: Option<OneOrMany<IpAddr>>,
     public_bind: Option<OneOrMany<String>>,
+    floating: Option<OneOrMany<String>>,
+    shutdown_delay: Option<String>,
     port_offset: Option<u16>,
     roles: Option<String>,
     cluster: Option<String>,
@@ -268,6 +274,7 @@ impl Options {
             advertise: file.advertise,
             public: OneOrMany::into_vec(file.public),
             public_bind: OneOrMany::into_vec(file.public_bind),
+            floating: OneOrMany::into_vec(file.floating),
         };
         let addresses = self.addresses.clone().or(from_file).settings(remembered)?;
         let settings = Settings {
@@ -279,6 +286,11 @@ impl Options {
             second_public: addresses.second_public,
             public_bind: addresses.public_bind,
             translated: Vec::new(),
+            floating: addresses.floating,
+            shutdown_delay_ms: match self.shutdown_delay.as_ref().or(file.shutdown_delay.as_ref()) {
+                Some(given) => Some(parse_shutdown_delay(given)?),
+                None => remembered.and_then(|known| known.shutdown_delay_ms),
+            },
             port_offset: self
                 .port_offset
                 .or(file.port_offset)
@@ -473,6 +485,11 @@ fn parse_scrub_every(given: &str) -> Result<Option<u64>, Failure> {
 
 fn parse_round_trip(given: &str) -> Result<u64, Failure> {
     parse_ms("round_trip", given, timing::NEAR..=timing::FAR, "use 150ms to 400ms")
+}
+
+/// The longest delay and a graceful shutdown together fit into the unit's `TimeoutStopSec`.
+fn parse_shutdown_delay(given: &str) -> Result<u64, Failure> {
+    parse_ms("shutdown_delay", given, Duration::ZERO..=Duration::from_secs(15), "use 0s to 15s")
 }
 
 fn host_name() -> String {

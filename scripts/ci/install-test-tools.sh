@@ -96,10 +96,14 @@ install_tools() {
         have ip || missing+=(iproute2)
         have nft || missing+=(nftables)
         have iptables || missing+=(iptables)
+        if [ -n "${RUNG_TEST_LONG:-}" ]; then
+            have keepalived || missing+=(keepalived)
+            have haproxy || missing+=(haproxy)
+        fi
     fi
     install_packages "${missing[@]}"
     # The services that these packages have just started would hold ports 5672, 80, 53 and 11211.
-    for service in rabbitmq-server nginx unbound memcached; do
+    for service in rabbitmq-server nginx unbound memcached haproxy; do
         [[ " ${missing[*]} " != *" $service "* ]] || disable_service "$service"
     done
     install_extensions

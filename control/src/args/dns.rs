@@ -79,15 +79,15 @@ pub enum DnsCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Show the settings for the registrar, and check the records, CAA and DNSSEC
+    /// Show the settings for the registrar or DNS provider, and check the records, CAA and DNSSEC
     #[command(after_help = "Example:\n  ctl dns check photos.test")]
     Check {
         /// Domain name
         domain: String,
-        /// Resolver that the node queries for the DS record [default: those in its /etc/resolv.conf]
+        /// Resolver that the node queries [default: those in its /etc/resolv.conf]
         #[arg(long, value_name = "IP[:PORT]", value_parser = parse_resolver)]
         resolver: Option<SocketAddr>,
-        /// Do not look up the DS record
+        /// Do not look up the DS record and the published addresses
         #[arg(long, conflicts_with = "resolver")]
         offline: bool,
     },

@@ -1,10 +1,12 @@
-//! The address options: `--bind`, `--advertise`, `--public` and `--public-bind`.
+//! The address options: `--bind`, `--advertise`, `--public`, `--public-bind` and `--floating`.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use rung_host::machine::settings::Settings;
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
+
+const MAX_FLOATING: usize = 16;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct AddressOptions {
@@ -24,6 +26,10 @@ pub struct AddressOptions {
     /// [default: auto]
     #[arg(long, value_name = "IP")]
     pub public_bind: Vec<String>,
+    /// Further addresses for HTTP and HTTPS that a program such as keepalived moves between the
+    /// nodes, or `none`. The machine need not hold them [default: none]
+    #[arg(long, value_name = "IP,...", value_delimiter = ',')]
+    pub floating: Vec<String>,
 }
 
 /// A value of the settings file that is a string or a list of strings.
@@ -51,6 +57,7 @@ pub struct AddressSettings {
     pub public: IpAddr,
     pub second_public: Option<IpAddr>,
     pub public_bind: Vec<IpAddr>,
+    pub floating: Vec<IpAddr>,
 }
 
 impl AddressOptions {
@@ -64,6 +71,7 @@ impl AddressOptions {
                 true => file.public_bind,
                 false => self.public_bind,
             },
+            floating: if self.floating.is_empty() { file.floating } else { self.floating },
         }
     }
 
@@ -103,7 +111,27 @@ impl AddressOptions {
             return Err(Failure::new(Code::Config, what).next("add one with --public"));
         }
         let advertise = self.advertise(bind, stored)?;
-        Ok(AddressSettings { bind, advertise, public, second_public, public_bind })
+        let floating = self.floating(stored)?;
+        if let Some(ip) = floating.iter().find(|ip| **ip == bind || all_public.contains(ip)) {
+            return Err(Failure::new(Code::Config, format!("--floating cannot be {ip}"))
+                .because("it is also this node's --bind or --public")
+                .next("give those options addresses that stay on this machine"));
+        }
+        Ok(AddressSettings { bind, advertise, public, second_public, public_bind, floating })
+    }
+
+    fn floating(&self, stored: Option<&Settings>) -> Result<Vec<IpAddr>, Failure> {
+        match self.floating.as_slice() {
+            [] => Ok(stored.map(|it| it.floating.clone()).unwrap_or_default()),
+            [none] if none == "none" => Ok(Vec::new()),
+            given if given.len() > MAX_FLOATING => {
+                Err(Failure::new(Code::Config, "--floating has too many addresses")
+                    .next(format!("specify at most {MAX_FLOATING}")))
+            }
+            given => {
+                given.iter().map(|it| parse_address("--floating", it.trim(), "none")).collect()
+            }
+        }
     }
 
     fn advertise(

@@ -207,6 +207,22 @@ fn proxy_protocol_networks_are_remembered_until_cleared() {
 }
 
 #[test]
+fn floating_addresses_and_the_shutdown_delay_are_remembered_until_cleared() {
+    let given = options(&["--floating", "192.0.2.9,2001:db8::9", "--shutdown-delay", "5s"]);
+    let given = given.settings(None).unwrap();
+    let again = |arguments: &[&str]| {
+        let settings = options(arguments).settings(Some((&given, true)));
+        settings.map(|it| (it.floating.len(), it.shutdown_delay().as_secs())).ok()
+    };
+    assert_eq!(again(&[]), Some((2, 5)));
+    assert_eq!(again(&["--floating", "none", "--shutdown-delay", "0s"]), Some((0, 0)));
+    assert_eq!(again(&["--shutdown-delay", "16s"]), None);
+    for wrong in ["192.0.2.9/24", "0.0.0.0", "127.0.0.1", "none,192.0.2.9"] {
+        assert_eq!(again(&["--floating", wrong]), None, "{wrong}");
+    }
+}
+
+#[test]
 fn the_operator_port_is_closed_by_default_and_remembered() {
     let admin = |arguments: &[&str], known| options(arguments).settings(known).map(|it| it.admin);
     assert_eq!(admin(&[], None), Ok(None));

@@ -17,6 +17,7 @@ use crate::wire::encode;
 struct Report {
     #[serde(flatten)]
     zone: DnsZone,
+    provider_records: Vec<DnsRecord>,
     findings: Vec<Finding>,
 }
 
@@ -37,12 +38,16 @@ pub async fn run(
         }
         result => result?,
     };
+    let path = format!("{DNS}/provider/{}", encode(&zone.domain));
+    let provider_records = if_supported(client.get(&path).await)?;
     screen.show(
-        &Report { zone, findings },
+        &Report { zone, provider_records, findings },
         |report| vec![report.zone.domain.clone()],
         |report| {
             let lines: String = report.findings.iter().map(line).collect();
-            dns::check(&with_inherited_mail(&report.zone, &zones)) + &lines
+            dns::check(&with_inherited_mail(&report.zone, &zones))
+                + &provider_lines(&report.provider_records)
+                + &lines
         },
     );
     Ok(Exit::Done)
@@ -58,10 +63,31 @@ async fn findings(
     let mut findings: Vec<Finding> = client.get(&format!("{DNS}/check/{domain}")).await?;
     if !offline {
         let resolver = resolver.map(|address| format!("/{}", encode(&address.to_string())));
-        let path = format!("{DNS}/ds/{domain}{}", resolver.unwrap_or_default());
-        findings.push(client.get(&path).await?);
+        let query = format!("{domain}{}", resolver.unwrap_or_default());
+        findings.push(client.get(&format!("{DNS}/ds/{query}")).await?);
+        findings.append(&mut if_supported(client.get(&format!("{DNS}/published/{query}")).await)?);
     }
     Ok(findings)
+}
+
+/// An empty list if the node is too old for the request.
+fn if_supported<T>(result: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
+    match result {
+        Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage) => Ok(Vec::new()),
+        result => result,
+    }
+}
+
+fn provider_lines(records: &[DnsRecord]) -> String {
+    if records.is_empty() {
+        return String::new();
+    }
+    let mut text =
+        "If the domain stays at its DNS provider, create these records there:\n".to_owned();
+    for DnsRecord { name, kind, ttl, data } in records {
+        text.push_str(&format!("  {}\n", clean(&format!("{name}. {ttl} {kind} {data}"))));
+    }
+    text
 }
 
 fn line(finding: &Finding) -> String {

@@ -332,6 +332,12 @@ pub struct NodeSoftState {
     /// The same of its name server, whose answers prove whole domains.
     #[serde(default, skip_serializing_if = "is_none")]
     pub proves_names: u64,
+    /// The addresses of `--floating`, whether or not the machine holds them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub floating: Vec<std::net::IpAddr>,
+    /// Whether a load balancer runs here that stays open for a delay after it loses its role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lb_closes_late: bool,
     /// The shards that are led here, of databases that have several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardStatus>,
@@ -424,6 +430,8 @@ impl NodeSoftState {
             purged: 0,
             proves: 0,
             proves_names: 0,
+            floating: Vec::new(),
+            lb_closes_late: false,
             shards: Vec::new(),
             runs: Vec::new(),
             platform: String::new(),
@@ -464,6 +472,10 @@ impl NodeSoftState {
         }
         if format < crate::page::FORMAT {
             self.instances.iter_mut().for_each(|instance| instance.page = None);
+        }
+        if format < 21 {
+            self.floating.clear();
+            self.lb_closes_late = false;
         }
         if format < 19 {
             self.sessions.clear();

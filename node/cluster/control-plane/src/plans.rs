@@ -218,6 +218,7 @@ pub fn plan(
         Change::Operator { change } => operators::change(change, state, view),
         Change::Backup { change } => backups::change(change, prepared, state, view),
     }?;
+    let planned = planned.map(|operation| registrar::name_closed_addresses(operation, state));
     let mut planned = planned.map(|operation| registrar::add_reminder(operation, state, view));
     if let Some(operation) = &mut planned {
         if operation.format() > state.format {

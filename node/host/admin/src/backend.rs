@@ -189,6 +189,9 @@ pub trait Backend: Send + Sync + 'static {
     /// The reasons, one sentence each.
     fn ready(&self) -> Result<(), Vec<String>>;
 
+    /// Whether this node's load balancer is open and is not about to close.
+    fn accepts_visitors(&self) -> bool;
+
     /// Appends metrics in the Prometheus text format, see [`crate::prometheus`].
     fn metrics(&self, out: &mut String);
 }

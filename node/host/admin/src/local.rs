@@ -53,7 +53,9 @@ pub async fn handle(
                 Err(failure) => respond::failure(&failure),
             }
         }
-        None => public::probe(shared, path).unwrap_or_else(|| respond::not_found(path)),
+        None => public::role_probe(shared, path, query)
+            .or_else(|| public::probe(shared, path))
+            .unwrap_or_else(|| respond::not_found(path)),
     };
     let (status, took) = (reply.status().as_u16(), started.elapsed());
     tracing::debug!(%method, path, user = caller.requester(""), status, ?took, "admin request");

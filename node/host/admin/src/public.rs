@@ -30,6 +30,9 @@ pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
     if path == "/healthz" {
         return healthz();
     }
+    if let Some(reply) = role_probe(shared, path, query) {
+        return reply;
+    }
     if !is_own_host(headers, &shared.config.names) {
         return wrong_host();
     }
@@ -98,6 +101,16 @@ pub fn probe(shared: &Shared, path: &str) -> Option<Reply> {
         )),
         _ => None,
     }
+}
+
+/// `/readyz?role=lb`. It gives no reasons, because health checks may use any host name or none.
+pub fn role_probe(shared: &Shared, path: &str, query: &str) -> Option<Reply> {
+    let role = query.split('&').find_map(|pair| pair.strip_prefix("role="));
+    Some(match role.filter(|_| path == "/readyz")? {
+        "lb" if shared.backend.accepts_visitors() => respond::text(StatusCode::OK, "ready\n"),
+        "lb" => respond::text(StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
+        _ => respond::text(StatusCode::BAD_REQUEST, "only role=lb is supported\n"),
+    })
 }
 
 fn healthz() -> Reply {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use rung_host::cluster::soft_state;
-use rung_host::{Host, NodeRole, Subsystem};
+use rung_host::{Host, NodeRole, Subsystem, Tenure};
 use rung_proto::Failure;
 use rung_runtime::{Child, ChildSpec};
 
@@ -73,6 +73,15 @@ impl Node {
         }
         let roles = self.roles.iter().map(|role| role_actor::spec(&self.host, role));
         RoleActors(roles.map(|spec| self.host.supervise(spec)).collect())
+    }
+
+    /// Fails the health checks of external load balancers, and serves until they have noticed.
+    pub async fn announce_shutdown(&self) {
+        let delay = self.roles.iter().map(|role| role.announce(Tenure::Shutdown)).max();
+        if let Some(delay) = delay.filter(|it| !it.is_zero()) {
+            tracing::info!(?delay, "serving until the shutdown delay has passed");
+            tokio::time::sleep(delay).await;
+        }
     }
 
     /// Lets go in the order in which others notice least: apps first, while the balancers

@@ -13,7 +13,7 @@ pub mod machine;
 
 pub use cluster::access::renewal_ms;
 pub use handle::host::Host;
-pub use handle::role::NodeRole;
+pub use handle::role::{NodeRole, Tenure};
 pub use handle::subsystem::Subsystem;
 pub use leader::requests::OpenedSecrets;
 pub use machine::addresses::{Addresses, HTTP_PORT, HTTPS_PORT, MEMCACHED_PORT, PortSpec};

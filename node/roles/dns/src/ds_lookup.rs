@@ -1,4 +1,4 @@
-//! Queries a recursive resolver for the DS record that a domain's parent publishes.
+//! Queries a recursive resolver for a name's addresses, or for the DS record at a domain's parent.
 //!
 //! Rung does not sign zones. If the DS record of the previous provider stays, validating
 //! resolvers reject all of Rung's responses for the domain.
@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use tokio::net::UdpSocket;
 
 use crate::edns::UDP_PAYLOAD;
@@ -16,9 +16,9 @@ use crate::edns::UDP_PAYLOAD;
 /// The C library uses no more entries of `resolv.conf` either.
 const MAX_RESOLVERS: usize = 3;
 
-/// Why it is unknown whether there is a DS record.
+/// Why a lookup has no definite result.
 #[derive(Debug, thiserror::Error)]
-pub enum DsLookupError {
+pub enum ResolverError {
     #[error("{0:?} is not a domain name")]
     Name(String),
     #[error("no resolver is configured")]
@@ -51,15 +51,43 @@ pub async fn has_ds_record(
     resolvers: &[SocketAddr],
     domain: &str,
     timeout: Duration,
-) -> Result<bool, DsLookupError> {
+) -> Result<bool, ResolverError> {
+    Ok(!resolve(resolvers, domain, RecordType::DS, timeout).await?.is_empty())
+}
+
+/// The IPv4 and IPv6 addresses of a name, queried like [`has_ds_record`].
+///
+/// # Errors
+/// The last resolver's, if none gave a definite response.
+pub async fn published_addresses(
+    resolvers: &[SocketAddr],
+    name: &str,
+    timeout: Duration,
+) -> Result<Vec<IpAddr>, ResolverError> {
+    let lookup = |kind| resolve(resolvers, name, kind, timeout);
+    let (ipv4, ipv6) = tokio::try_join!(lookup(RecordType::A), lookup(RecordType::AAAA))?;
+    let addresses = ipv4.iter().chain(&ipv6).filter_map(|record| match &record.data {
+        RData::A(address) => Some(IpAddr::V4(address.0)),
+        RData::AAAA(address) => Some(IpAddr::V6(address.0)),
+        _ => None,
+    });
+    Ok(addresses.collect())
+}
+
+async fn resolve(
+    resolvers: &[SocketAddr],
+    domain: &str,
+    kind: RecordType,
+    timeout: Duration,
+) -> Result<Vec<Record>, ResolverError> {
     let name = Name::from_ascii(format!("{domain}."));
-    let name = name.map_err(|_| DsLookupError::Name(domain.to_owned()))?;
-    let mut result = Err(DsLookupError::NoResolver);
+    let name = name.map_err(|_| ResolverError::Name(domain.to_owned()))?;
+    let mut result = Err(ResolverError::NoResolver);
     for &resolver in resolvers {
-        result = match tokio::time::timeout(timeout, query(resolver, &name)).await {
-            Ok(Ok(response)) => interpret(resolver, &name, &response),
-            Ok(Err(error)) => Err(DsLookupError::Io(resolver, error)),
-            Err(_) => Err(DsLookupError::Timeout(resolver)),
+        result = match tokio::time::timeout(timeout, query(resolver, &name, kind)).await {
+            Ok(Ok(response)) => interpret(resolver, &name, kind, &response),
+            Ok(Err(error)) => Err(ResolverError::Io(resolver, error)),
+            Err(_) => Err(ResolverError::Timeout(resolver)),
         };
         if result.is_ok() {
             break;
@@ -68,12 +96,12 @@ pub async fn has_ds_record(
     result
 }
 
-async fn query(resolver: SocketAddr, name: &Name) -> io::Result<Message> {
+async fn query(resolver: SocketAddr, name: &Name, kind: RecordType) -> io::Result<Message> {
     let mut request = Message::new(rand::random(), MessageType::Query, OpCode::Query);
     request.metadata.recursion_desired = true;
     // A stale DS record makes validation fail, which must not hide the record itself.
     request.metadata.checking_disabled = true;
-    request.add_query(Query::query(name.clone(), RecordType::DS));
+    request.add_query(Query::query(name.clone(), kind));
     let mut edns = Edns::new();
     edns.set_max_payload(UDP_PAYLOAD);
     request.set_edns(edns);
@@ -94,15 +122,22 @@ async fn query(resolver: SocketAddr, name: &Name) -> io::Result<Message> {
     }
 }
 
-fn interpret(resolver: SocketAddr, name: &Name, response: &Message) -> Result<bool, DsLookupError> {
+fn interpret(
+    resolver: SocketAddr,
+    name: &Name,
+    kind: RecordType,
+    response: &Message,
+) -> Result<Vec<Record>, ResolverError> {
     let header = &response.metadata;
     if ![ResponseCode::NoError, ResponseCode::NXDomain].contains(&header.response_code) {
-        return Err(DsLookupError::Failed(resolver, header.response_code));
+        return Err(ResolverError::Failed(resolver, header.response_code));
     }
-    let found =
-        response.answers.iter().any(|it| it.record_type() == RecordType::DS && it.name == *name);
-    if !found && (header.truncation || !header.recursion_available) {
-        return Err(DsLookupError::Incomplete(resolver));
+    // Addresses may belong to the target of a CNAME.
+    let is_wanted =
+        |it: &&Record| it.record_type() == kind && (kind != RecordType::DS || it.name == *name);
+    let found: Vec<Record> = response.answers.iter().filter(is_wanted).cloned().collect();
+    if found.is_empty() && (header.truncation || !header.recursion_available) {
+        return Err(ResolverError::Incomplete(resolver));
     }
     Ok(found)
 }
@@ -144,7 +179,7 @@ mod tests {
             ([0x85, 0x00], b"", None),
         ] {
             let result = has_ds_record(&[mock(flags, answer).await], "photos.test", TIMEOUT).await;
-            assert!(!matches!(result, Err(DsLookupError::Timeout(_))), "{flags:?}");
+            assert!(!matches!(result, Err(ResolverError::Timeout(_))), "{flags:?}");
             assert_eq!(result.ok(), expected, "{flags:?}");
         }
     }
@@ -154,7 +189,7 @@ mod tests {
         let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let resolvers = [silent.local_addr().unwrap()];
         let result = has_ds_record(&resolvers, "photos.test", Duration::from_millis(50)).await;
-        assert!(matches!(result, Err(DsLookupError::Timeout(_))), "{result:?}");
+        assert!(matches!(result, Err(ResolverError::Timeout(_))), "{result:?}");
         let resolvers = [mock([0x81, 0x82], b"").await, mock([0x81, 0x80], DS).await];
         assert!(has_ds_record(&resolvers, "photos.test", TIMEOUT).await.unwrap());
     }

@@ -14,7 +14,7 @@ pub(crate) fn relative<'a>(name: &'a str, apex: &str) -> Option<&'a str> {
 }
 
 /// The inverse of [`relative`].
-pub(crate) fn absolute(name: &str, apex: &str) -> String {
+pub fn absolute(name: &str, apex: &str) -> String {
     if name == "@" { apex.to_owned() } else { format!("{name}.{apex}") }
 }
 

@@ -49,8 +49,9 @@ mod zones;
 
 pub use check::ZoneCheck;
 pub use cookie::{Cookie, CookieSecret};
-pub use ds_lookup::{DsLookupError, configured_resolvers, has_ds_record};
+pub use ds_lookup::{ResolverError, configured_resolvers, has_ds_record, published_addresses};
 pub use edns::{Edns, Options, Subnet};
+pub use host_name::absolute;
 pub use inherit::inherit_records;
 pub use locations::Locations;
 pub use lookup::look_up;

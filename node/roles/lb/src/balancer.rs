@@ -57,13 +57,13 @@ impl Balancer {
             Some(listener) => doors
                 .adopt(listener)
                 .map_err(|source| LbError::Listen { address: config.http, source })?,
-            None => doors.open(config.http, false)?,
+            None => doors.open(config.http, false, &config)?,
         };
-        let open_https = |address| doors.open(address, true);
+        let open_https = |address| doors.open(address, true, &config);
         let https_address = config.https.map(open_https).transpose()?;
         let mut closed = Vec::new();
         for &(address, tls) in &config.others {
-            if let Err(LbError::Listen { source, .. }) = doors.open(address, tls) {
+            if let Err(LbError::Listen { source, .. }) = doors.open(address, tls, &config) {
                 closed.push((address, source));
             }
         }
@@ -154,6 +154,12 @@ impl Balancer {
             // `failed` reports a thread that has exited.
             let _ = thread.send(Command::Resume).await;
         }
+    }
+
+    /// While this is set, each connection closes after its next response. Clients behind a TCP
+    /// load balancer then move to another node before the port closes.
+    pub fn set_closing(&self, is_closing: bool) {
+        self.shared.stopping.store(is_closing, Relaxed);
     }
 
     /// Asks all threads and waits for their answers; whether all have answered.

@@ -1,7 +1,7 @@
 //! What a balancer is started with.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub struct LbConfig {
     /// Ports that are open beside these, and whether clients speak TLS there. One that
     /// cannot be opened stays closed.
     pub others: Vec<(SocketAddr, bool)>,
+    /// The addresses among `others` that are bound even if the machine does not hold them.
+    pub floating: Vec<IpAddr>,
     /// Peers that must begin every connection with a PROXY protocol header.
     pub proxy_protocol: Networks,
     /// Data-plane threads; 0 means one for each core.
@@ -70,6 +72,7 @@ impl LbConfig {
             is_tcp: false,
             https: None,
             others: Vec::new(),
+            floating: Vec::new(),
             proxy_protocol: Networks::default(),
             threads: 0,
             starts_paused: false,

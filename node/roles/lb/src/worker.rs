@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::admission::{ConnectionSlot, REFUSAL_TIMEOUT};
 use crate::buffer::ReadBuffer;
-use crate::config::LbError;
+use crate::config::{LbConfig, LbError};
 use crate::instance::Instance;
 use crate::link::Rewound;
 use crate::metrics::count;
@@ -63,8 +63,13 @@ impl Doors {
     }
 
     /// Opens a port in every thread, and says where it is.
-    pub fn open(&mut self, address: SocketAddr, tls: bool) -> Result<SocketAddr, LbError> {
-        let listeners = listen(address, self.0.len())?;
+    pub fn open(
+        &mut self,
+        address: SocketAddr,
+        tls: bool,
+        config: &LbConfig,
+    ) -> Result<SocketAddr, LbError> {
+        let listeners = listen(address, self.0.len(), config.floating.contains(&address.ip()))?;
         let bound = listeners.first().and_then(|listener| listener.local_addr().ok());
         for (doors, listener) in self.0.iter_mut().zip(listeners) {
             doors.push(Door { listener, tls });
@@ -93,26 +98,35 @@ impl Doors {
 
 /// Binds `address` once for each thread, so that the kernel spreads connections
 /// over them.
-fn listen(address: SocketAddr, threads: usize) -> Result<Vec<std::net::TcpListener>, LbError> {
+fn listen(
+    address: SocketAddr,
+    threads: usize,
+    is_floating: bool,
+) -> Result<Vec<std::net::TcpListener>, LbError> {
     let error = |source| LbError::Listen { address, source };
     // Sockets that share a port do not notice another program that shares it
     // too. One that does not share it does.
-    let probe = bind(address, false).map_err(error)?;
+    let probe = bind(address, false, is_floating).map_err(error)?;
     let bound = probe.local_addr().map_err(error)?.as_socket().unwrap_or(address);
     drop(probe);
     (0..threads)
         .map(|_| {
-            let socket = bind(bound, true).map_err(error)?;
+            let socket = bind(bound, true, is_floating).map_err(error)?;
             socket.listen(BACKLOG).map_err(error)?;
             Ok(socket.into())
         })
         .collect()
 }
 
-fn bind(address: SocketAddr, shared: bool) -> std::io::Result<Socket> {
+fn bind(address: SocketAddr, shared: bool, is_floating: bool) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
+    match address {
+        SocketAddr::V4(_) if is_floating => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) if is_floating => socket.set_freebind_v6(true)?,
+        _ => {}
+    }
     socket.set_nonblocking(true)?;
     // Some sandboxed kernels lack this option.
     let _ = socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES);

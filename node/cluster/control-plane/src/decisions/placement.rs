@@ -86,7 +86,7 @@ pub fn role_owners(role: Role, state: &State, view: &View) -> BTreeSet<NodeId> {
         return BTreeSet::new();
     }
     // A role also returns to a home that was cordoned for its reboot.
-    let homes = homes::valid(role, state);
+    let homes = homes::valid(role, state).filter(|node| !node.draining);
     let homes = homes.filter(|node| view.is_up(node.id) && !view.is_broken(node.id, role));
     choose(role, &pool(role, homes, state, view), state, view)
 }

@@ -1,10 +1,11 @@
-//! The part of a plan that concerns the registrars of the cluster's domains.
+//! The part of a plan that concerns the registrars and DNS providers of the cluster's domains.
 
 use rung_proto::{Epoch, Role};
 
 use super::{Planned, STEP_MS};
 use crate::apply::name_servers::assigned;
 use crate::decisions::placement;
+use crate::queries::roles::is_public;
 use crate::queries::view::View;
 use crate::state::State;
 use crate::state::command::Command;
@@ -44,11 +45,33 @@ pub(super) fn add_reminder(
         name_servers::difference(&predict(&[], state, view), &predict(&commands, state, view));
     if !changes.is_empty() {
         let message = format!("at the registrar of each delegated domain, {}", list(&changes));
-        let name = format!("reminder: {message}");
-        let note = Command::Note { kind: "registrar".to_owned(), message, node: None, app: None };
-        operation.steps.push(StepRecord::new(name, Work::Apply(vec![note]), STEP_MS));
+        operation.steps.push(reminder("registrar", message));
     }
     operation
+}
+
+/// Appends a step for each node whose public addresses the operation closes by a drain.
+pub(super) fn name_closed_addresses(mut operation: NewOperation, state: &State) -> NewOperation {
+    for command in &operation.initial {
+        let Command::SetDraining { node, on: true } = command else { continue };
+        let Some(node) = state.nodes.get(node).filter(|it| is_public(it.id, state)) else {
+            continue;
+        };
+        let addresses: Vec<String> = node.advertised().iter().map(ToString::to_string).collect();
+        let message = format!(
+            "{} stops serving on {}; check for DNS records that point there",
+            node.name,
+            addresses.join(" and ")
+        );
+        operation.steps.push(reminder("public-address", message));
+    }
+    operation
+}
+
+fn reminder(kind: &str, message: String) -> StepRecord {
+    let name = format!("reminder: {message}");
+    let note = Command::Note { kind: kind.to_owned(), message, node: None, app: None };
+    StepRecord::new(name, Work::Apply(vec![note]), STEP_MS)
 }
 
 fn list(changes: &[RegistrarChange]) -> String {

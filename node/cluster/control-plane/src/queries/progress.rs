@@ -34,6 +34,10 @@ pub(crate) fn node_empty(node: NodeId, state: &State, view: &View) -> Progress {
     if roles.is_empty() && serves_cache && view.is_up(node) {
         return Progress::Waiting("it is handing over its cache keys".to_owned());
     }
+    let is_lb_open = view.soft.get(&node).is_some_and(|it| it.lb_closes_late);
+    if roles.is_empty() && is_lb_open && view.is_up(node) {
+        return Progress::Waiting("its load balancer is in its shutdown delay".to_owned());
+    }
     let instances = state.instances.values().filter(|instance| instance.node == node).count();
     // What a node that is gone had is taken from it like from any other.
     if roles.is_empty() && instances == 0 && !has_copies(node, view) {

@@ -129,6 +129,28 @@ fn public_roles_return_home_with_their_names() {
 }
 
 #[test]
+fn public_roles_return_after_a_drain_unless_an_operator_keeps_the_stand_ins() {
+    for keeps_stand_ins in [false, true] {
+        let mut world = site(FORMAT, 1);
+        let placed = |world: &World| (world.owners(Role::Lb), numbers(world));
+        let mut expected = placed(&world);
+        run(&mut world, &Change::Drain { node: "n1".to_owned() });
+        let steps = &world.state().operations.values().next_back().unwrap().steps;
+        assert!(steps.iter().any(|it| it.name.contains("n1 stops serving on 127.0.0.11")));
+        assert_ne!(placed(&world), expected);
+        if keeps_stand_ins {
+            expected = placed(&world);
+            run(&mut world, &Change::ConfirmNameServers);
+            let node = format!("n{}", expected.0[1]);
+            run(&mut world, &Change::AddRole { node, role: Role::Lb });
+        }
+        run(&mut world, &Change::Cordon { node: "n1".to_owned(), on: false });
+        assert_eq!(placed(&world), expected);
+        assert_eq!(name_servers::unconfirmed(world.state()), []);
+    }
+}
+
+#[test]
 fn a_stand_in_that_an_operator_has_chosen_stays() {
     let mut world = site(FORMAT, 1);
     world.die(NodeId(1));

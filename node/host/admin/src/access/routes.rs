@@ -174,9 +174,12 @@ pub const ROUTES: &[Route] = &[
     get("roles/dns/addresses/*", Inspect),
     get("roles/dns/files/*", Inspect),
     get("roles/dns/check/*", Inspect),
+    get("roles/dns/provider/*", Inspect),
+    get("roles/dns/published/*", Inspect),
     get("roles/dns/ds/*", Inspect),
     // It sends a query to an address of the client's choice.
     get("roles/dns/ds/*/*", Admin),
+    get("roles/dns/published/*/*", Admin),
     post("roles/dns/read", Admin),
 ];
 

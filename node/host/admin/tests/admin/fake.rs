@@ -520,6 +520,10 @@ impl Backend for Fake {
         })
     }
 
+    fn accepts_visitors(&self) -> bool {
+        false
+    }
+
     fn ready(&self) -> Result<(), Vec<String>> {
         let reasons = self.state().not_ready.clone();
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }

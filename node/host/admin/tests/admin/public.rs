@@ -24,6 +24,9 @@ async fn strangers_see_health_readiness_and_metrics() {
     let address = server.tcp_addr();
     assert_eq!(over_tcp(address, "GET", "/healthz", &["host: probe.example"]).await.status, 200);
     assert_eq!(get(address, "/readyz").await.status, 200);
+    for (query, status) in [("verbose", 200), ("role=lb", 503), ("role=lbs", 400)] {
+        assert_eq!(get(address, &format!("/readyz?{query}")).await.status, status);
+    }
     fake.state().not_ready = vec!["the log is replayed".to_owned()];
     let not_ready = get(address, "/readyz").await;
     assert_eq!(not_ready.status, 503);

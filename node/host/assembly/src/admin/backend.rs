@@ -373,6 +373,10 @@ impl Backend for NodeBackend {
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
+    fn accepts_visitors(&self) -> bool {
+        self.node.roles.iter().any(|role| role.accepts_visitors())
+    }
+
     fn metrics(&self, out: &mut String) {
         metrics::render(&self.node.host, &self.node.host.view(), out);
         crate::inspect::limits::metrics(&self.node, out);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_host::handle::host::exit_without;
-use rung_host::{Host, NodeRole};
+use rung_host::{Host, NodeRole, Tenure};
 use rung_proto::Role;
 use rung_runtime::{Actor, Child, ChildSpec, Context, Exit, TaskResult, Timer};
 
@@ -24,6 +24,7 @@ pub(crate) fn spec(host: &Arc<Host>, role: &Arc<dyn NodeRole>) -> ChildSpec {
             role: Arc::clone(&role),
             owned: None,
             retry: cx.timer(|| RoleMessage::RetryPort),
+            delayed_stop: cx.timer(|| RoleMessage::StateChanged),
         }
     };
     ChildSpec::actor(name(kind), create).role(kind)
@@ -46,6 +47,7 @@ struct RoleActor {
     /// The children that run only while this node owns the role.
     owned: Option<Vec<Child>>,
     retry: Timer,
+    delayed_stop: Timer,
 }
 
 impl Actor for RoleActor {
@@ -99,6 +101,10 @@ impl RoleActor {
         let is_closed = matches!(role, Role::Dns | Role::Lb | Role::Cdn)
             && *self.host.storage_health.is_isolated.borrow();
         let owns = self.host.control.state().owns(self.host.id, role) && !is_closed;
+        let delay = self.role.announce(if owns { Tenure::Owned } else { Tenure::Released });
+        if !delay.is_zero() && !is_closed {
+            return self.delayed_stop.set(delay);
+        }
         if owns && self.owned.is_none() {
             let specs = Arc::clone(&self.role).tasks();
             if !specs.is_empty() {

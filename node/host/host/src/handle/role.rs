@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -112,11 +113,32 @@ pub trait NodeRole: Send + Sync + 'static {
         None
     }
 
+    /// Whether an external load balancer should send visitors to this role.
+    fn accepts_visitors(&self) -> bool {
+        false
+    }
+
+    /// Announces whether the role's tasks are going to stop. Returns how much longer they must
+    /// run before that.
+    fn announce(&self, _tenure: Tenure) -> Duration {
+        Duration::ZERO
+    }
+
     /// The node is about to stop: finishes what clients wait for, while the others still
     /// hear of it.
     fn drain(&self) -> BoxFuture<'_, ()> {
         std::future::ready(()).boxed()
     }
+}
+
+/// Whether a role stays on this node; see [`NodeRole::announce`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Tenure {
+    Owned,
+    /// The node does not own the role, but may get it again.
+    Released,
+    /// The node is stopping. Later announcements do not revoke this.
+    Shutdown,
 }
 
 /// An answer to [`NodeRole::request`].

@@ -33,6 +33,12 @@ pub struct Settings {
     /// see [`crate::machine::listening`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub translated: Vec<PublicAddress>,
+    /// Further addresses of the load balancer, which another program moves between machines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub floating: Vec<IpAddr>,
+    /// How long the load balancer stays open after its health check has begun to fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown_delay_ms: Option<u64>,
     pub port_offset: u16,
     pub cluster: String,
     /// What `--roles` said at the first start.
@@ -144,6 +150,10 @@ impl Settings {
     /// Where to open a public port for the other IP version, if the node has both.
     pub fn second_listener(&self, first: SocketAddr) -> Option<SocketAddr> {
         self.second_public.map(|public| SocketAddr::new(self.local_for(public), first.port()))
+    }
+
+    pub fn shutdown_delay(&self) -> Duration {
+        Duration::from_millis(self.shutdown_delay_ms.unwrap_or(0))
     }
 
     pub fn timing(&self) -> Timing {

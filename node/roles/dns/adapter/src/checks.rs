@@ -13,7 +13,7 @@ use rung_proto::{Code, Failure};
 use crate::{requests, zones};
 
 /// For each of up to three resolvers, within the 10 s that the admin API allows for a query.
-const RESOLVER_TIMEOUT: Duration = Duration::from_millis(2500);
+pub const RESOLVER_TIMEOUT: Duration = Duration::from_millis(2500);
 const REMOVE_DS: &str = "remove the DS record (turn off DNSSEC) at the registrar, and wait for its \
     TTL before you change the name servers";
 
@@ -39,7 +39,7 @@ pub fn of_domain(host: &Host, name: &str) -> Result<Vec<Finding>, Failure> {
     Ok(within.flat_map(|zone| check(&zones, &state).all(zone)).collect())
 }
 
-fn served(host: &Host, state: &State) -> Vec<Zone> {
+pub fn served(host: &Host, state: &State) -> Vec<Zone> {
     zones::zones(host.id, state, &host.membership.view()).zones
 }
 
@@ -67,19 +67,9 @@ pub async fn ds_record(
         message,
         next: next.to_owned(),
     };
-    let resolvers = match resolver {
-        Some(text) => vec![text.parse::<SocketAddr>().map_err(|error| {
-            Failure::new(Code::Usage, format!("{text} is not an address with a port"))
-                .because(error)
-        })?],
-        None if is_public(&domain) => {
-            let text = tokio::fs::read_to_string("/etc/resolv.conf").await;
-            configured_resolvers(&text.unwrap_or_default())
-        }
-        None => {
-            let message = format!("{domain} is not a public name, so no DS record was looked up");
-            return Ok(finding(Severity::Ok, message, ""));
-        }
+    let Some(resolvers) = resolvers(&domain, resolver).await? else {
+        let message = format!("{domain} is not a public name, so no DS record was looked up");
+        return Ok(finding(Severity::Ok, message, ""));
     };
     Ok(match has_ds_record(&resolvers, &domain, RESOLVER_TIMEOUT).await {
         Ok(false) => finding(Severity::Ok, format!("{domain} has no DS record at its parent"), ""),
@@ -95,5 +85,23 @@ pub async fn ds_record(
             let next = "try --resolver ADDRESS, or confirm at the registrar that DNSSEC is off";
             finding(Severity::Warning, message, next)
         }
+    })
+}
+
+/// The specified resolver, or the node's own ones if the domain is public.
+pub async fn resolvers(
+    domain: &str,
+    specified: Option<&str>,
+) -> Result<Option<Vec<SocketAddr>>, Failure> {
+    Ok(match specified {
+        Some(text) => Some(vec![text.parse::<SocketAddr>().map_err(|error| {
+            Failure::new(Code::Usage, format!("{text} is not an address with a port"))
+                .because(error)
+        })?]),
+        None if is_public(domain) => {
+            let text = tokio::fs::read_to_string("/etc/resolv.conf").await;
+            Some(configured_resolvers(&text.unwrap_or_default()))
+        }
+        None => None,
     })
 }

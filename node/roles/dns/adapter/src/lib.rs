@@ -6,6 +6,7 @@ mod geo;
 mod lookup;
 mod metrics;
 mod notify;
+mod provider;
 mod registrar;
 mod requests;
 mod server;
@@ -78,6 +79,10 @@ impl NodeRole for DnsRole {
                 (Verb::Get, ["check", name]) => json(&checks::of_domain(&self.host, name)?),
                 (Verb::Get, ["ds", name, resolver @ ..]) if resolver.len() < 2 => {
                     json(&checks::ds_record(&self.host, name, resolver.first().copied()).await?)
+                }
+                (Verb::Get, ["provider", name]) => json(&provider::records(&self.host, name)?),
+                (Verb::Get, ["published", name, resolver @ ..]) if resolver.len() < 2 => {
+                    json(&provider::findings(&self.host, name, resolver.first().copied()).await?)
                 }
                 _ => requests::answer(&self.host.control.state(), &request),
             }

@@ -19,8 +19,8 @@ mod visit;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -31,7 +31,7 @@ use rung_budget::{Budget, Usage};
 use rung_control_plane::{State, View};
 use rung_host::handle::role::LogFiles;
 use rung_host::machine::open_files;
-use rung_host::{Host, NodeRole, Port};
+use rung_host::{Host, NodeRole, Port, Tenure};
 use rung_lb::{Balancer, Cache, LbConfig, LbMetrics, Limits, ResponseObserver, Tracer};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
 use rung_runtime::ChildSpec;
@@ -52,7 +52,16 @@ pub struct LbRole {
     routed: watch::Sender<Option<Routed>>,
     port: Port<Balancer>,
     certificates: watch::Sender<certificates::Report>,
+    closing: Mutex<Closing>,
     shared: Arc<Shared>,
+}
+
+/// The progress of the shutdown delay.
+#[derive(Default)]
+struct Closing {
+    /// When the health check began to fail.
+    since: Option<Instant>,
+    is_shutdown: bool,
 }
 
 /// What the load balancer and the edge of a node have in common.
@@ -189,6 +198,25 @@ impl NodeRole for LbRole {
         limits
     }
 
+    fn accepts_visitors(&self) -> bool {
+        let has_routes = self.routed.borrow().as_ref().is_some_and(|it| !it.is_empty());
+        let is_open = self.port.server().is_some_and(|it| it.closed().is_empty());
+        has_routes && is_open && self.closing().since.is_none()
+    }
+
+    fn announce(&self, tenure: Tenure) -> Duration {
+        let mut closing = self.closing();
+        closing.is_shutdown |= tenure == Tenure::Shutdown;
+        let is_closing = closing.is_shutdown || tenure == Tenure::Released;
+        closing.since = is_closing.then(|| closing.since.unwrap_or_else(Instant::now));
+        let delay = self.host.settings.shutdown_delay();
+        let Some(balancer) = self.port.server().filter(|_| !delay.is_zero()) else {
+            return Duration::ZERO;
+        };
+        balancer.set_closing(is_closing);
+        closing.since.map_or(Duration::ZERO, |since| delay.saturating_sub(since.elapsed()))
+    }
+
     fn not_ready(&self) -> Option<String> {
         let runs = self.port.server().is_some();
         (!runs).then(|| "the load balancer is not running".to_owned())
@@ -202,6 +230,7 @@ impl LbRole {
         cache: &Arc<dyn Cache>,
         tracer: Option<Arc<dyn Tracer>>,
     ) -> Arc<Self> {
+        host.soft.update(|mine| mine.floating.clone_from(&host.settings.floating));
         let shared = Shared {
             buffer_memory: Limits::buffer_budget(host.limits.http_buffer_bytes),
             tracer,
@@ -222,7 +251,12 @@ impl LbRole {
     fn of(role: Role, host: &Arc<Host>, cache: &Arc<dyn Cache>, shared: Arc<Shared>) -> Arc<Self> {
         let (routed, port) = (watch::Sender::new(None), Port::new(role));
         let (host, cache, certificates) = (Arc::clone(host), Arc::clone(cache), Default::default());
-        Arc::new(Self { host, role, cache, routed, port, certificates, shared })
+        let closing = Mutex::default();
+        Arc::new(Self { host, role, cache, routed, port, certificates, closing, shared })
+    }
+
+    fn closing(&self) -> MutexGuard<'_, Closing> {
+        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Where the balancer listens, and where it keeps its files.

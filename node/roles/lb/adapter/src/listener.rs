@@ -1,6 +1,7 @@
 //! The actor that owns a balancer and reports its load. Its children update the routing table and
 //! the certificate files, so a crash of one of them interrupts no request.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +68,11 @@ impl Actor for Listener {
         role.routed.send_replace(Some(Routed::new()));
         let (mut config, mesh) = (role.config(claim), host.mesh.clone());
         add_second_ip_version(&mut config, &host.settings);
+        if role.role == Role::Lb {
+            add_floating_addresses(&mut config, &host.settings);
+            let has_delay = !host.settings.shutdown_delay().is_zero();
+            host.soft.update(|mine| mine.lb_closes_late = has_delay);
+        }
         // Without its routes and certificates, the balancer would respond with 404.
         config.starts_paused = true;
         let http = config.http;
@@ -141,12 +147,30 @@ impl Actor for Listener {
 
 /// Opens every port also on the node's other public address, if it has one.
 fn add_second_ip_version(config: &mut LbConfig, settings: &Settings) {
-    let mut ports = vec![(config.http, false)];
-    ports.extend(config.https.map(|address| (address, true)));
-    ports.extend(&config.others);
-    for (first, tls) in ports {
+    for (first, tls) in listeners(config) {
         config.others.extend(settings.second_listener(first).map(|second| (second, tls)));
     }
+}
+
+/// Opens every port also on each floating address, unless a listener already covers it.
+fn add_floating_addresses(config: &mut LbConfig, settings: &Settings) {
+    config.floating.clone_from(&settings.floating);
+    for (own, tls) in listeners(config) {
+        for address in settings.floating.iter().map(|ip| SocketAddr::new(*ip, own.port())) {
+            let is_wildcard = own.ip().is_unspecified() && (own.is_ipv6() || address.is_ipv4());
+            if !is_wildcard && !listeners(config).contains(&(address, tls)) {
+                config.others.push((address, tls));
+            }
+        }
+    }
+}
+
+/// Each address, with whether it speaks TLS.
+fn listeners(config: &LbConfig) -> Vec<(SocketAddr, bool)> {
+    let mut all = vec![(config.http, false)];
+    all.extend(config.https.map(|address| (address, true)));
+    all.extend(&config.others);
+    all
 }
 
 /// Even after a kill, no node may wait for acknowledgements of a balancer that is gone.
@@ -159,6 +183,7 @@ impl Drop for Listener {
         host.soft.acknowledge_here(*role, None);
         if *role == Role::Lb {
             shared.site_ports.set_lb_runs(false);
+            host.soft.update(|mine| mine.lb_closes_late = false);
         }
         shared.loads.publish(host, load::Source::of(*role), Vec::new());
     }

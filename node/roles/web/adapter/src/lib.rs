@@ -357,7 +357,8 @@ fn balancers(node: &Host) -> Vec<NodeId> {
     let members = node.membership.view();
     let serves = |role: &Role| [Role::Lb, Role::Cdn].contains(role);
     let owners = [Role::Lb, Role::Cdn].map(|role| state.role(role).owners.into_keys());
-    let owners: BTreeSet<NodeId> = owners.into_iter().flatten().collect();
+    let mut owners: BTreeSet<NodeId> = owners.into_iter().flatten().collect();
+    owners.extend(node.soft.all().values().filter(|it| it.lb_closes_late).map(|it| it.node));
     owners
         .into_iter()
         .filter(|owner| match *owner == node.id {

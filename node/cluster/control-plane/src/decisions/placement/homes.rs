@@ -1,8 +1,8 @@
 //! The homes of public roles.
 //!
 //! Registrars and external DNS records name the addresses of `dns`, `lb` and `cdn` nodes. The homes
-//! of such a role are the nodes that would have it if none had failed. Any other owner is a
-//! stand-in, which releases the role once the home serves again.
+//! of such a role are the nodes that would have it if none had failed or were drained. Any other
+//! owner is a stand-in, which releases the role once the home serves again.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::state::{NodeRecord, Pin, Scheduling, State};
 pub(super) fn valid(role: Role, state: &State) -> impl Iterator<Item = &NodeRecord> {
     let homes = state.roles.get(&role).into_iter().flat_map(|record| &record.homes);
     let homes = homes.filter_map(|node| state.nodes.get(node));
-    homes.filter(move |node| !node.draining && node.pins.get(&role) != Some(&Pin::Exclude))
+    homes.filter(move |node| node.pins.get(&role) != Some(&Pin::Exclude))
 }
 
 /// The command that updates a role's homes, if they are outdated. `owners` are the wanted owners.
