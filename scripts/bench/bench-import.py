@@ -11,7 +11,7 @@ import sys
 import time
 from pathlib import Path
 
-from harness import BIN, cluster
+from harness import BIN, cluster, wait_for
 from import_source import Source, Writer, query, version
 
 MAX_PAUSE_SECONDS = 3
@@ -54,6 +54,9 @@ def main() -> None:
         piped, began = pipe(source), time.monotonic()
         rung.ctl("db", "import", "shop", *source.arguments("shop"))
         imported = time.monotonic() - began
+        rung.ctl("db", "login", "add", "shop", "reports", "--read-only")
+        reader, last = rung.ctl("db", "url", "shop", "--login", "reports").strip(), "SELECT max(id) FROM writes"
+        wait_for("the copy to catch up", lambda: query(reader, last)[0][0] + 100 > len(writer.sides[0]), 600)
         writer.add(copy)
         rung.ctl("db", "import", "shop", "--finish")
         pause = writer.check(source.url("shop"), copy)

@@ -27,7 +27,7 @@ WRITES = "CREATE TABLE writes (id bigserial PRIMARY KEY, n int UNIQUE); GRANT AL
 def query(url: str, sql: str) -> list[Any]:
     with psycopg.connect(url, autocommit=True, connect_timeout=20) as connection:
         cursor = connection.execute(sql.encode())
-        return cursor.fetchall() if cursor.description else []
+        return [] if cursor.description is None else cursor.fetchall()
 
 
 @contextlib.contextmanager
@@ -75,7 +75,7 @@ class Source:
         return f"postgres://{user}@{self.host}:5544/{database}"
 
     def create(self, database: str, schema: str) -> None:
-        query(self.url("postgres"), f"CREATE DATABASE {database} OWNER boss")
+        query(self.url("postgres"), f'CREATE DATABASE "{database}" OWNER boss')
         query(self.url(database), f"SET ROLE boss; {WRITES} {schema}")
 
     def arguments(self, database: str) -> list[str]:

@@ -36,7 +36,9 @@ def servers(nodes):
         try:
             yield rung, source
         except BaseException:
-            subprocess.run(["tail", "-n25", *rung.folder.glob("*.log")], check=False)
+            for log in rung.folder.glob("*.log"):
+                lines = [it for it in log.read_text().splitlines() if "import" in it or "ERROR" in it]
+                print(log.name, *lines[-12:], sep="\n")
             raise
 
 
@@ -89,7 +91,7 @@ class Import:
 
     def superuser(self):
         """The URL by which the node itself reaches the copy's primary."""
-        urls = [f"host={it} user=rung_node dbname={self.name}" for it in self.rung.folder.glob("n*/pg/*/run")]
+        urls = [f"host={it} user=rung_node application_name=rung dbname={self.name}" for it in self.rung.folder.glob("n*/pg/*/run")]
         return next(it for it in urls if not error_of(it, "SELECT pg_current_wal_lsn()"))
 
     def assert_source_is_as_before(self):

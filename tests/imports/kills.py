@@ -123,17 +123,21 @@ def each_phase(it, hold):
     it.assert_source_is_as_before()
 
 
+def started_workers(it):
+    return sum(node.log.read_text().count("apply worker") for node in it.rung.nodes)
+
+
 def unreplicated(it, hold):
     """The source must retain what only the copy's primary has, even if the worker starts again."""
     it.run(*it.start)
     it.wait_for_stream()
-    primary = it.superuser()
+    primary, before = it.superuser(), started_workers(it)
     for (pid,) in query(primary, "SELECT pid FROM pg_stat_replication"):
         hold.enter_context(paused(pid))
     query(it.app, "INSERT INTO writes (n) SELECT generate_series(1, 20)")
     restart = "SELECT pg_terminate_backend(pid) FROM pg_stat_subscription JOIN pg_stat_activity USING (pid) WHERE wait_event = 'SyncRep'"
     wait_for("a commit that waits for the replicas", lambda: query(primary, restart), 10)
-    wait_for("a refused worker", lambda: any("service.conf" in node.log.read_text() for node in it.rung.nodes), 10)
+    wait_for("workers that cannot connect", lambda: started_workers(it) > before + 3, 10)
     it.kill("following", contextlib.ExitStack())
     hold.close()
     it.run("--finish")

@@ -131,8 +131,8 @@ def changes(rung, source):
     it.wait("problem", "None")
     query(it.superuser(), "INSERT INTO t VALUES (1)")
     query(it.admin, "INSERT INTO t VALUES (1)")
-    it.wait("problem", "cannot receive or apply")
-    assert it.node.log.read_text().count("t_pkey") < 20, "the worker restarts without a delay"
+    it.wait("problem", "t_pkey", "conflict detected")
+    assert source.log.read_text().count("starting logical decoding") < 20, "the worker restarts without a delay"
     query(it.admin, """ALTER TABLE prices ALTER n TYPE int USING n * 100; ALTER TYPE mood ADD VALUE 'new';
         ALTER TABLE t ADD m int; SELECT lo_create(7)""")
     it.refuses(["--finish"], "large objects, public.prices, public.t, type public.mood")

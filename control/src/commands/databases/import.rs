@@ -78,7 +78,7 @@ pub async fn run(
         let canceled = || Failure::new(Code::Precondition, "the import was canceled");
         return Err(Trouble { failure: status.failure.unwrap_or_else(canceled), exit: 1 });
     }
-    Ok(Exit::Done)
+    Ok(if status.problem.is_some() { Exit::Failed } else { Exit::Done })
 }
 
 async fn request(screen: &Screen, arguments: &DbImportArguments) -> Result<ImportRequest, Failure> {
@@ -172,7 +172,11 @@ async fn create(
 /// Updates `status` until the import follows or has ended. Returns false if it stalls.
 async fn wait(screen: &Screen, client: &Client, path: &str, status: &mut ImportStatus) -> bool {
     let (mut healthy_at, mut shown_at, mut shown) = (Instant::now(), Instant::now(), None);
-    while status.active && status.phase != Phase::Following {
+    let is_observed = |status: &ImportStatus| {
+        status.problem.is_some()
+            || status.progress.as_ref().is_some_and(|it| it.lag_bytes.is_some())
+    };
+    while status.active && !(status.phase == Phase::Following && is_observed(status)) {
         let activity = Some((status.phase, status.progress.clone().unwrap_or_default().activity));
         if shown != activity || shown_at.elapsed() > PROGRESS_INTERVAL {
             let problem = status.problem.as_ref().map(|it| format!(", but {it}"));
@@ -225,9 +229,7 @@ fn show(screen: &Screen, database: &str, status: &ImportStatus) {
     ];
     rows.extend(status.warnings.iter().map(|it| ("warning", it.clone())));
     rows.extend(status.failure.iter().map(|it| ("failure", it.to_string())));
-    if let Some(problem) = &status.problem {
-        rows.extend([("problem", problem.to_string()), ("next", problem.next.clone())]);
-    }
+    rows.extend(status.problem.iter().map(|it| ("problem", it.to_string())));
     rows.extend(
         status.undo.iter().map(|it| ("fence", format!("this lifts it on the source: {it}"))),
     );

@@ -2,7 +2,8 @@
 
 mod children;
 
-use std::io;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +27,8 @@ use crate::server::sql::Admin;
 
 /// The libpq service file by which the subscription of an import finds its source.
 pub(crate) const SERVICE_FILE: &str = "service.conf";
+/// The error that last stopped that subscription. It may quote rows, so the log omits it.
+pub(crate) const APPLY_ERROR_FILE: &str = "apply-error";
 /// How soon a server that starts is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// How long a server may take to end its sessions, to tell the other copies, and to write
@@ -164,13 +167,22 @@ impl Running {
         let (refused, refusals) = watch::channel(0);
         let (redone, redo_end) = watch::channel(None);
         let mut is_client_error = false;
+        let (mut last_error, error_file) = (String::new(), home.path().join(APPLY_ERROR_FILE));
         let log = move |line: &str| {
             // The log closes, and drops them, when the last process of the server exits.
             let _groups = &groups;
-            // Only Citus servers log the errors of statements, which may contain the app's data.
+            // Only Citus and imports log the errors of statements, which may contain the app's data.
             is_client_error = line.starts_with("ERROR:") || is_client_error && is_continued(line);
             if is_client_error {
+                line.clone_into(&mut last_error);
                 return;
+            }
+            if line.starts_with("LOG:  subscription \"rung_import\" has been disabled") {
+                let mut options = std::fs::File::options();
+                let file =
+                    options.write(true).create(true).truncate(true).mode(0o600).open(&error_file);
+                // The import reports the failure with or without its reason.
+                let _ = file.and_then(|mut file| file.write_all(last_error.as_bytes()));
             }
             if let Some(rest) = line.strip_prefix("LOG:  redo done at ") {
                 redone.send_replace(rest.split(' ').next().map(str::to_owned));

@@ -22,6 +22,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 const MAX_ATTEMPTS: u32 = 6;
 const COPY_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_CATCH_UP_ROUNDS: u32 = 10;
 const FENCED_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a longer outage, an operator may have lifted the fence, and does not expect another.
 const MAX_FENCE_AGE_MS: u64 = 30_000;
@@ -78,7 +79,9 @@ impl Job {
     /// The next phase, or `None` to try again.
     async fn after_failure(&self, error: ImportError, failures: u32) -> Option<ImportRecord> {
         if failures <= MAX_ATTEMPTS {
-            tracing::warn!(role = "db", %error, "a step of an import failed");
+            // The reason may quote rows, so only the status has it.
+            let error = Failure::from(error.clone()).what;
+            tracing::warn!(role = "db", error, "a step of an import failed");
         }
         self.progress.send_replace(ImportProgress::default());
         let is_final = matches!(error, ImportError::Refused(_)) || failures >= MAX_ATTEMPTS;
@@ -205,7 +208,7 @@ impl Job {
                 *failures = 0;
                 self.report(None).await;
             } else if polls > 0 {
-                return Err(Target::stopped());
+                return Err(target.stopped());
             }
             let slot = source.slot().await?;
             if pending.len() < MAX_LAG_SAMPLES {
@@ -238,7 +241,14 @@ impl Job {
         warnings.retain(|it| !self.record.warnings.contains(it));
         warnings.splice(..0, self.record.warnings.clone());
         warnings.truncate(MAX_WARNINGS);
-        target.catch_up(&mut source, CATCH_UP_TIMEOUT).await?;
+        // The pause lasts about as long as the last round.
+        for _ in 0..MAX_CATCH_UP_ROUNDS {
+            let began = Instant::now();
+            target.catch_up(&mut source, CATCH_UP_TIMEOUT).await?;
+            if began.elapsed() < POLL_INTERVAL {
+                break;
+            }
+        }
         source.check_writers().await?;
         let undo = Some(source.plan_fence().await?.undo);
         Ok(ImportRecord { undo, warnings, ..self.next(Phase::Fencing) })

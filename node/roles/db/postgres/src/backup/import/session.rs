@@ -19,13 +19,13 @@ const MAX_RESULT_BYTES: u64 = 64 << 20;
 const END: &str = "rung-end";
 
 /// It ends with its first error.
-pub struct Session {
+pub struct Psql {
     input: Sender,
     output: BufReader<Receiver>,
     process: Option<Task<Result<(), Problem>>>,
 }
 
-impl Session {
+impl Psql {
     pub async fn open(mut psql: Command) -> Result<Self, Problem> {
         let broken = |error: io::Error| Problem::because("a pipe to psql failed", error);
         let (stdin, input) = io::pipe().map_err(broken)?;

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use super::session::{QUERY_TIMEOUT, Session};
+use super::session::{Psql, QUERY_TIMEOUT};
 use super::{Address, ImportError, literal};
 use crate::Problem;
 use crate::backup::dump::UNHINDERED;
@@ -143,16 +143,13 @@ impl Service {
         Ok(command)
     }
 
-    pub(super) async fn replication(&self) -> Result<Session, ImportError> {
-        Session::open(self.program("psql", "replication=database")?)
-            .await
-            .map_err(ImportError::Source)
+    pub(super) async fn replication(&self) -> Result<Psql, ImportError> {
+        Psql::open(self.program("psql", "replication=database")?).await.map_err(ImportError::Source)
     }
 
     /// Opens a session that never waits long for a lock.
     pub async fn connect(&self) -> Result<Source<'_>, ImportError> {
-        let session =
-            Session::open(self.program("psql", "")?).await.map_err(ImportError::Source)?;
+        let session = Psql::open(self.program("psql", "")?).await.map_err(ImportError::Source)?;
         let mut source = Source { service: self, session };
         // Autovacuum yields its lock after one second.
         source.run("SET lock_timeout = '3s'; SET statement_timeout = '14s';").await?;
@@ -178,7 +175,7 @@ pub struct Slot {
 /// A session on the source.
 pub struct Source<'a> {
     pub(super) service: &'a Service,
-    pub(super) session: Session,
+    pub(super) session: Psql,
 }
 
 impl Source<'_> {

@@ -5,6 +5,8 @@
 CREATE ROLE rung_import SUPERUSER LOGIN BYPASSRLS;
 ALTER SUBSCRIPTION rung_import OWNER TO rung_import;
 ALTER ROLE rung_import NOSUPERUSER;
+-- Other sessions return their errors to a client instead.
+ALTER ROLE rung_import SET log_min_messages = error;
 
 -- These triggers have fired on the source, and would fire again for replicated rows.
 CREATE TABLE information_schema.rung_import_triggers AS

@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::schema::Schema;
-use super::session::{QUERY_TIMEOUT, Session};
+use super::session::{Psql, QUERY_TIMEOUT};
 use super::source::{POLL_INTERVAL, Service, Source};
 use super::{ImportError, literal};
 use crate::Problem;
 use crate::backup::dump::{UNHINDERED, program_as};
 use crate::server::home::Home;
-use crate::server::running::SERVICE_FILE;
+use crate::server::running::{APPLY_ERROR_FILE, SERVICE_FILE};
 use crate::server::sql::Admin;
 
 /// The name of the subscription and of its owner.
@@ -74,10 +74,10 @@ impl<'a> Target<'a> {
     }
 
     /// A session of the subscription's owner, for statements that may run the source's functions.
-    pub(super) async fn session(&self) -> Result<Session, Problem> {
+    pub(super) async fn session(&self) -> Result<Psql, Problem> {
         let mut psql = program_as(NAME, self.home.major()?, self.home, "psql", &self.home.run())?;
         psql.args(["-d", self.database]).env("PGOPTIONS", format!("{UNHINDERED} -c role=none"));
-        Session::open(psql).await
+        Psql::open(psql).await
     }
 
     fn service_file(&self, service: &Service) -> Result<ServiceFile, Problem> {
@@ -158,16 +158,20 @@ impl<'a> Target<'a> {
                 || self.admin.ask(&is_enabled).await?.is_none()
             {
                 self.alter("DISABLE").await?;
-                return Err(Self::stopped());
+                return Err(self.stopped());
             }
             sleep(POLL_INTERVAL).await;
         }
         Ok(false)
     }
 
-    /// The error for a worker that has exited. Only the server's log has the reason.
-    pub fn stopped() -> ImportError {
-        Problem::new("the subscription cannot receive or apply the source's changes").into()
+    /// The error for a worker that has exited.
+    pub fn stopped(&self) -> ImportError {
+        let file = self.home.path().join(APPLY_ERROR_FILE);
+        let why = fs::read_to_string(&file).unwrap_or_else(|_| "see the source's log".to_owned());
+        let _ = fs::remove_file(file);
+        Problem::because("the subscription cannot receive or apply the source's changes", why)
+            .into()
     }
 
     /// The position in the source's WAL up to which all changes are committed here. The worker
@@ -190,7 +194,7 @@ impl<'a> Target<'a> {
         let (marker, deadline) = (source.marker().await?, Instant::now() + limit);
         while self.applied().await? < marker {
             if !self.check_worker().await? {
-                return Err(Self::stopped());
+                return Err(self.stopped());
             }
             if Instant::now() > deadline {
                 let why = format!("it was still behind after {} s", limit.as_secs());
