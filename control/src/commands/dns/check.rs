@@ -70,10 +70,12 @@ async fn findings(
     Ok(findings)
 }
 
-/// An empty list if the node is too old for the request.
+/// An empty list if the node is too old for the request. Its operator port returns `Forbidden`.
 fn if_supported<T>(result: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
     match result {
-        Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage) => Ok(Vec::new()),
+        Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage | Code::Forbidden) => {
+            Ok(Vec::new())
+        }
         result => result,
     }
 }
