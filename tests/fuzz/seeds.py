@@ -553,6 +553,8 @@ def main():
          "<CommonPrefixes><Prefix>b/</Prefix></CommonPrefixes></ListBucketResult>",
          "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>",
          " <?xml version='1.0'?><CompleteMultipartUploadResult/>")
+    seed("database_import", "postgres://a%40b@[::1]:5/shop?sslmode=require",
+         'ALTER TABLE t OWNER TO "A"; CREATE POLICY p ON t TO a, b USING (true); GRANT ALL ON t TO a;')
     seed("redis_reply", "rediss://me:a%20b@[::1]:7000/3", "*3\r\n$1\r\n0\r\n$-1\r\n-ERR no\r\n",
          "*4 +entries *1 *2 +1-1 *2 +a +b +groups *1 *2 +pending *1 *1 +2-1 ".replace(" ", "\r\n"))
     seed("smtp_reply", "220 ready\r\n", "250-host\r\n250-STARTTLS\r\n250 AUTH PLAIN LOGIN\r\n", "354\n")

@@ -18,7 +18,7 @@ mod failover;
 mod server;
 
 pub use backup::archive::{ArchiveOptions, Archived, archive};
-pub use backup::dump::{DumpRoles, Loaded, dump, found, restore};
+pub use backup::dump::{DumpRoles, Loaded, dump, found, fuzz_dump_roles, restore};
 pub use backup::loader::Loader;
 pub use backup::moment::{Moments, moments, replay_archive};
 pub use backup::offsite::{

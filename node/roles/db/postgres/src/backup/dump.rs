@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 pub use self::mapping::DumpRoles;
 use self::mapping::Mapping;
+pub use self::mentions::fuzz_dump_roles;
 use crate::server::account::account;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};

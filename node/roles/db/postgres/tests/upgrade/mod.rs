@@ -23,7 +23,7 @@ async fn log_in(home: &Home, user: &str, database: &str) -> Option<tokio_postgre
     let mut config = tokio_postgres::Config::new();
     config.host_path(home.socket().parent().unwrap()).user(user).dbname(database);
     let (client, connection) = config.connect(tokio_postgres::NoTls).await.ok()?;
-    tokio::spawn(connection);
+    rung_runtime::spawn(async move { drop(connection.await) });
     Some(client)
 }
 

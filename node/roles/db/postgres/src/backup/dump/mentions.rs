@@ -107,6 +107,18 @@ impl Survey {
     }
 }
 
+/// For the fuzzer: the names in any script can be replaced from left to right.
+#[doc(hidden)]
+pub fn fuzz_dump_roles(script: &[u8]) {
+    let mut end = 0;
+    for Mention { name, statement, .. } in mentions(script) {
+        assert!(name.is_empty() || end <= name.start);
+        end = end.max(name.end);
+        assert!(script.get(name).is_some() && script.get(statement).is_some());
+    }
+    Survey::of(script, "shop");
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -129,7 +141,8 @@ mod tests {
             );
             let found = Vec::from_iter(mentions(script.as_bytes()).into_iter().map(|it| it.role));
             prop_assert_eq!(found, [&*role, &role, &role, &role, "web"]);
-            Survey::of(other.as_bytes(), "shop");
+            fuzz_dump_roles(script.as_bytes());
+            fuzz_dump_roles(other.as_bytes());
         }
     }
 }
