@@ -19,11 +19,12 @@ fn transfer<'a>(source: &'a Source, target: &'a Home) -> Transfer<'a> {
     Transfer { source, target, database: DATABASE, files }
 }
 
+#[allow(clippy::disallowed_methods, reason = "the task ends with its client")]
 async fn log_in(home: &Home, user: &str, database: &str) -> Option<tokio_postgres::Client> {
     let mut config = tokio_postgres::Config::new();
     config.host_path(home.socket().parent().unwrap()).user(user).dbname(database);
     let (client, connection) = config.connect(tokio_postgres::NoTls).await.ok()?;
-    rung_runtime::spawn(async move { drop(connection.await) });
+    tokio::spawn(connection);
     Some(client)
 }
 
