@@ -176,18 +176,29 @@ pub async fn restore(
             Err(failure) => format!("warning: PostgreSQL was not backed up: {}", failure.what),
         });
         let replace = Change::ReplaceDatabase { name: database.to_owned(), by: next.clone() };
-        mutation::run(screen, client, replace, &options).await?;
-        Ok(report)
+        mutation::run(screen, client, replace, &options).await.map(|exit| (report, exit))
     };
-    let result = Box::pin(switch).await;
-    if result.is_err() {
-        // After a switch, nothing has this name.
-        let remove = Change::RemoveDatabase { name: next, backup: None };
-        let _ = mutation::run(screen, client, remove, &options).await;
-    } else if let Some(archive) = &old.archive {
-        note_stopped_archive(screen, database, &archive.dir);
+    match Box::pin(switch).await {
+        Ok((report, Exit::Done)) => {
+            if let Some(archive) = &old.archive {
+                note_stopped_archive(screen, database, &archive.dir);
+            }
+            Ok(report)
+        }
+        Ok((_, exit)) => {
+            let what = format!("{database} may still be on PostgreSQL");
+            let failure = Failure::new(Code::Precondition, what)
+                .because("the switch had not finished when ctl stopped waiting")
+                .next("follow it with `ctl op watch`");
+            Err(Trouble { failure, exit: exit.code() })
+        }
+        Err(trouble) => {
+            // After a switch, nothing has this name.
+            let remove = Change::RemoveDatabase { name: next, backup: None };
+            let _ = mutation::run(screen, client, remove, &options).await;
+            Err(trouble)
+        }
     }
-    result
 }
 
 fn note_stopped_archive(screen: &Screen, database: &str, dir: &str) {
