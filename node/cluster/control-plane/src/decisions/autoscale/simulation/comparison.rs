@@ -75,23 +75,27 @@ fn compare(seeds: Range<u64>, list_lengths: &[u32]) -> (Vec<Score>, Vec<Score>) 
     (ours, theirs)
 }
 
-#[test]
-fn rung_is_late_less_often_with_fewer_workers() {
-    let (ours, theirs) = compare(0..1, &[1]);
+fn assert_rung_wins(seeds: Range<u64>, list_lengths: &[u32]) {
+    let (ours, theirs) = compare(seeds, list_lengths);
     let (ours, theirs) = (Score::mean(&ours), Score::mean(&theirs));
     assert!(ours.late_percent < theirs.late_percent);
     assert!(ours.worker_seconds <= 0.9 * theirs.worker_seconds);
 }
 
 #[test]
+fn rung_is_late_less_often_with_fewer_workers() {
+    assert_rung_wins(0..1, &[1]);
+}
+
+#[test]
 #[ignore = "long"]
 fn published_table() {
-    compare(PUBLISHED_SEEDS, &LIST_LENGTHS);
+    assert_rung_wins(PUBLISHED_SEEDS, &LIST_LENGTHS);
 }
 
 /// Prints the input of `scripts/bench/bench-workers.py`.
 #[test]
-#[ignore = "long"]
+#[ignore = "a measurement"]
 fn trace_for_a_real_cluster() {
     let trace = traces::for_cluster(PUBLISHED_SEEDS.start);
     println!("\nsettings {} {} {}", trace.end_s, trace.scale_in_delay_s, trace.load_s);
