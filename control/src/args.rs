@@ -230,11 +230,14 @@ fn role_parser() -> impl TypedValueParser<Value = Role> {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Show nodes, apps, operations and warnings
-    #[command(after_help = "Examples:\n  ctl status\n  ctl status -w\n  ctl status -o json")]
+    #[command(after_help = "Examples:\n  ctl status\n  ctl status -w\n  ctl status -a photos --json")]
     Status {
         /// Refresh on every change
         #[arg(short, long)]
         watch: bool,
+        /// Show only this app and its stores
+        #[arg(short, long)]
+        app: Option<String>,
     },
     /// Show the resource usage of nodes and instances
     Top(TopArguments),
