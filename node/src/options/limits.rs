@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use rung_bundle::size_in_bytes;
 use rung_host::machine::limits::LimitSettings;
-use rung_host::machine::settings::parse_size;
 use rung_proto::{Code, Failure};
 use serde::Deserialize;
 use toml::Value;
@@ -67,11 +67,11 @@ impl LimitOptions {
             limits.max_streams = count("--max-streams", &text, CONNECTIONS)?;
         }
         if let Some(text) = given(self.buffer_memory.as_ref(), file.buffer_memory) {
-            let size = parse_size(&text).filter(|size| BUFFER_BYTES.contains(size));
+            let size = size_in_bytes(&text).filter(|size| BUFFER_BYTES.contains(size));
             limits.buffer_bytes = or_auto("--buffer-memory", &text, size, "16MB to 1TB")?;
         }
         if let Some(text) = given(self.app_memory.as_ref(), file.app_memory) {
-            let size = parse_size(&text).filter(|size| APP_BYTES.contains(size));
+            let size = size_in_bytes(&text).filter(|size| APP_BYTES.contains(size));
             limits.app_memory_bytes = or_auto("--app-memory", &text, size, "128MB to 64TB")?;
         }
         Ok(limits)

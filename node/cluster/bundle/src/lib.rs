@@ -35,7 +35,7 @@ pub use manifest::{
     Balance, Bucket, Build, Cache, CacheScope, Cdn, Consistency, CronJob, Db, EnvRef, Eviction,
     Files, Image, Instances, MAX_REPLICAS, Manifest, ManifestError, Queue, Rate, Redis,
     ResourceLimits, Routing, RunLimits, Serve, Strategy, Task, TransactionPool, Web, Worker,
-    check_name, check_variable, parse_manifest, parse_size,
+    check_name, check_variable, parse_manifest, parse_size, size_in_bytes,
 };
 pub use pack::{PackError, Packed, pack, pack_to_vec, pack_with};
 pub use store::{Incoming, Store, StoreError};

@@ -550,8 +550,7 @@ fn parse_duration(text: &str) -> Result<Duration, rung_duration::ParseError> {
 /// # Errors
 /// Says what a size looks like.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let size = size_in(text, &[("KB", 10), ("MB", 20), ("GB", 30)]);
-    size.filter(|size| *size <= MAX_BUFFER).ok_or_else(|| {
+    plain_size(text).filter(|size| *size <= MAX_BUFFER).ok_or_else(|| {
         format!(
             "expected a size such as \"512KB\", \"64MB\" or \"1GB\" up to 64 GB, got {:?}",
             text.chars().take(40).collect::<String>()
@@ -559,13 +558,16 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Parses digits followed by one of the units, each given with its power of two.
-fn size_in(text: &str, units: &[(&str, u32)]) -> Option<u64> {
-    units.iter().find_map(|(unit, power)| {
-        let digits = text.strip_suffix(unit)?;
-        let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
-        digits.parse::<u64>().ok().filter(|_| plain)?.checked_mul(1 << power)
+/// Parses a whole number of `KB`, `MB`, `GB` or `TB`, which are powers of 1024.
+pub fn size_in_bytes(text: &str) -> Option<u64> {
+    [("KB", 10), ("MB", 20), ("GB", 30), ("TB", 40)].into_iter().find_map(|(unit, power)| {
+        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << power)
     })
+}
+
+/// Unlike a node's options, a manifest allows no sign.
+fn plain_size(text: &str) -> Option<u64> {
+    size_in_bytes(text).filter(|_| !text.starts_with('+'))
 }
 
 /// Whether a name can be an app's: a label of RFC 1123, in lower case only. Such a

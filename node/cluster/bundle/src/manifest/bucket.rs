@@ -140,7 +140,7 @@ fn word(text: &str) -> Result<String, String> {
 }
 
 fn quota(text: &str) -> Result<u64, String> {
-    super::size_in(text, &[("KB", 10), ("MB", 20), ("GB", 30), ("TB", 40)])
+    super::plain_size(text)
         .filter(|bytes| (1..=1 << 50).contains(bytes))
         .ok_or_else(|| "expected a size such as \"500MB\", \"100GB\" or \"2TB\"".to_owned())
 }

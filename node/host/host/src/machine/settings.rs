@@ -177,19 +177,12 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
         .next("use 1 to 63 characters (a-z, 0-9 and -), without a leading or trailing -"))
 }
 
-/// Parses a size in `MB`, `GB` or `TB`.
-pub fn parse_size(given: &str) -> Option<u64> {
-    [("MB", 20), ("GB", 30), ("TB", 40)].into_iter().find_map(|(unit, power)| {
-        given.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << power)
-    })
-}
-
 /// Parses the size of the CDN's disk tier: `None` for `auto`, and zero for `off`.
 ///
 /// # Errors
 /// When `given` is none of these.
 pub fn parse_cdn_disk(given: &str) -> Result<Option<u64>, Failure> {
-    match (given, parse_size(given)) {
+    match (given, rung_bundle::size_in_bytes(given)) {
         ("auto", _) => Ok(None),
         ("off", _) => Ok(Some(0)),
         (_, Some(size)) => Ok(Some(size)),
@@ -237,7 +230,9 @@ mod tests {
     fn disk_sizes_have_a_unit() {
         assert_eq!(parse_cdn_disk("auto").unwrap(), None);
         assert_eq!(parse_cdn_disk("off").unwrap(), Some(0));
-        assert_eq!(parse_cdn_disk("50GB").unwrap(), Some(50 << 30));
+        for (text, bytes) in [("50GB", 50 << 30), ("+1MB", 1 << 20), ("2TB", 2 << 40)] {
+            assert_eq!(parse_cdn_disk(text).unwrap(), Some(bytes));
+        }
         for wrong in ["", "50", "GB", "-1GB", "1.5GB", "99999999999TB"] {
             assert!(parse_cdn_disk(wrong).is_err(), "{wrong}");
         }
