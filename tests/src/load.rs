@@ -2,11 +2,12 @@
 //! becomes of them.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -149,10 +150,8 @@ impl Load {
         if let Some(thread) = self.thread.take() {
             thread.join().expect("the load's thread");
         }
-        let lock =
-            |list: &Mutex<Vec<String>>| list.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut latencies =
-            self.counts.latencies.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let lock = |list: &Mutex<Vec<String>>| list.lock().clone();
+        let mut latencies = self.counts.latencies.lock().clone();
         latencies.sort_unstable();
         Report {
             ok: self.counts.ok.load(Ordering::Relaxed),
@@ -201,7 +200,7 @@ async fn connection(
                     stream = None;
                 }
                 counts.ok.fetch_add(1, Ordering::Relaxed);
-                counts.latencies.lock().unwrap_or_else(PoisonError::into_inner).push(took);
+                counts.latencies.lock().push(took);
                 continue;
             }
             Outcome::Failed(why) => (&counts.failed, why),
@@ -209,7 +208,7 @@ async fn connection(
         };
         stream = None;
         counter.fetch_add(1, Ordering::Relaxed);
-        let mut failures = counts.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = counts.failures.lock();
         if failures.len() < KEPT {
             let at = start.elapsed().as_secs_f64();
             failures.push(format!("after {at:.2} s, took {took:?}: {note}"));

@@ -1,7 +1,8 @@
 //! A loopback network for each cluster, and turns for clusters.
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::sync::{Condvar, Mutex, PoisonError};
+
+use parking_lot::{Condvar, Mutex};
 
 /// Networks that tests use; 127.0.0 is for developers.
 const NETWORKS: std::ops::Range<u8> = 100..250;
@@ -72,9 +73,9 @@ impl Turn {
             Company::Nobody => all,
             Company::Same => 0,
         };
-        let mut free = FREE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = FREE.lock();
         while free.unwrap_or(all) < parts {
-            free = CHANGED.wait(free).unwrap_or_else(PoisonError::into_inner);
+            CHANGED.wait(&mut free);
         }
         *free = Some(free.unwrap_or(all) - parts);
         Self { parts }
@@ -83,7 +84,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut free = FREE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = FREE.lock();
         if let Some(free) = free.as_mut() {
             *free += self.parts;
         }

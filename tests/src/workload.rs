@@ -3,11 +3,12 @@
 //! Each door has a thread, which stays on the node's machine, and several clients.
 //! They go on until they are stopped, take what they are told, and repeat nothing.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::task::LocalSet;
@@ -162,7 +163,7 @@ impl Shared {
     }
 
     fn record(&self, put: impl FnOnce(&mut Records)) {
-        put(&mut self.records.lock().unwrap_or_else(PoisonError::into_inner));
+        put(&mut self.records.lock());
     }
 
     /// The pause after an operation.
@@ -299,14 +300,14 @@ impl Workload {
 
     /// The same, if there was one yet.
     pub fn acknowledged_since(&self, since: Nanos) -> Option<Duration> {
-        let records = self.shared.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let records = self.shared.records.lock();
         first_acknowledged(&records.rows, since)
     }
 
     /// The longest that a writer waited for an answer that it got between two
     /// instants, and how many were not acknowledged.
     pub fn longest_stall(&self, from: Nanos, to: Nanos) -> (Duration, usize) {
-        let records = self.shared.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let records = self.shared.records.lock();
         longest_stall(&records.rows, from, to)
     }
 
@@ -319,7 +320,7 @@ impl Workload {
         for thread in self.threads.drain(..) {
             thread.join().expect("a door's clients");
         }
-        std::mem::take(&mut self.shared.records.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.shared.records.lock())
     }
 }
 

@@ -1,10 +1,12 @@
 //! Clients that change and read the same few objects, and record what they see.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::APP;
 use super::bodies::{PART_BYTES, body, identify, version};
@@ -63,7 +65,7 @@ impl Recorder {
     }
 
     pub fn history(&self) -> Vec<Timed<Keyed>> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.history.lock().clone()
     }
 }
 
@@ -193,6 +195,6 @@ impl Client {
         let (what, completed) = (Keyed { key: key.to_owned(), access }, self.recorder.now());
         let timed =
             Timed { client: self.number, invoked, completed, outcome: outcome.clone(), what };
-        self.recorder.history.lock().unwrap_or_else(PoisonError::into_inner).push(timed);
+        self.recorder.history.lock().push(timed);
     }
 }

@@ -2,8 +2,9 @@
 //! reads all counters through the other one, and passes tokens on to programs on
 //! other nodes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -31,7 +32,7 @@ pub struct Tokens {
 
 impl Tokens {
     fn put(&self, note: Note) {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.notes.lock();
         if notes.len() == TOKENS {
             notes.remove(0);
         }
@@ -40,7 +41,7 @@ impl Tokens {
 
     /// The newest, or one of the past.
     fn take(&self, rng: &mut StdRng) -> Option<Note> {
-        let notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let notes = self.notes.lock();
         let index = match rng.random_range(0..3) {
             0 if !notes.is_empty() => rng.random_range(0..notes.len()),
             _ => notes.len().checked_sub(1)?,

@@ -8,8 +8,10 @@
 //! Each call takes a lock, so use a budget per connection, stream or buffer, not per request.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// A tenant may hold this multiple of the free amount.
 const SHARE_FACTOR: u64 = 7;
@@ -89,22 +91,18 @@ impl Budget {
 
     /// Charges `amount` to `tenant` until the permit is dropped.
     pub fn try_take(self: &Arc<Self>, tenant: Tenant, amount: u64) -> Result<Permit, Exhausted> {
-        self.state().take(tenant, amount)?;
+        self.0.lock().take(tenant, amount)?;
         Ok(Permit { budget: Arc::clone(self), tenant, amount })
     }
 
     /// Returns the current use and the refusals so far.
     pub fn usage(&self) -> Usage {
-        self.state().usage
+        self.0.lock().usage
     }
 
     /// Returns the total of a tenant's permits.
     pub fn held_by(&self, tenant: Tenant) -> u64 {
-        self.state().held.get(&tenant).copied().unwrap_or(0)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().held.get(&tenant).copied().unwrap_or(0)
     }
 }
 
@@ -154,7 +152,7 @@ impl Permit {
 
     /// Adds `amount` to the permit. A refusal leaves the permit unchanged.
     pub fn try_grow(&mut self, amount: u64) -> Result<(), Exhausted> {
-        self.budget.state().take(self.tenant, amount)?;
+        self.budget.0.lock().take(self.tenant, amount)?;
         self.amount += amount;
         Ok(())
     }
@@ -162,7 +160,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.state().release(self.tenant, self.amount);
+        self.budget.0.lock().release(self.tenant, self.amount);
     }
 }
 
@@ -183,7 +181,7 @@ mod tests {
         assert_eq!((usage.used, usage.refused, usage.last_refusal.is_some()), (640, 3, true));
         drop(held);
         assert_eq!(budget.usage().used, 0);
-        assert!(budget.state().held.is_empty());
+        assert!(budget.0.lock().held.is_empty());
     }
 
     #[test]

@@ -5,12 +5,13 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use rung_outbound::{ConnectError, Connector, Environment, HttpConnection, Trust};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
@@ -44,7 +45,7 @@ impl Pool {
 
     /// Takes a connection whose response has been read to its end.
     pub fn put(&self, connection: Connection) {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if idle.len() < MAX_POOLED {
             idle.push((connection, Instant::now()));
         }
@@ -52,11 +53,11 @@ impl Pool {
 
     /// Closes the idle connections. When one has broken, the others probably have too.
     pub fn clear(&self) {
-        lock(&self.idle).clear();
+        self.idle.lock().clear();
     }
 
     fn pop(&self) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         idle.retain(|(_, since)| since.elapsed() < MAX_POOLED_TIME);
         idle.pop().map(|(connection, _)| connection)
     }
@@ -94,11 +95,11 @@ impl Connection {
         let (progress, idle) = (Arc::clone(&request.body().progress), self.idle_timeout);
         let mut response = pin!(self.http.send(request));
         loop {
-            let last = *lock(&progress);
+            let last = *progress.lock();
             if let Ok(response) = timeout_at(last + idle, &mut response).await {
                 return response.map_err(broken);
             }
-            if *lock(&progress) == last {
+            if *progress.lock() == last {
                 return Err(stalled(idle));
             }
         }
@@ -137,7 +138,7 @@ impl Body for RequestBody {
             ready!(delay.as_mut().poll(context));
             self.delay = None;
         }
-        *lock(&self.progress) = Instant::now();
+        *self.progress.lock() = Instant::now();
         let length = self.remaining.len().min(FRAME_BYTES);
         Poll::Ready((length > 0).then(|| Ok(Frame::data(self.remaining.split_to(length)))))
     }
@@ -149,10 +150,6 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         SizeHint::with_exact(self.remaining.len() as u64)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn broken(error: hyper::Error) -> S3Error {

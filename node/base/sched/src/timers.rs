@@ -8,9 +8,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 use tokio::io::{Interest, unix::AsyncFd};
 use tokio::runtime::{Handle, Id};
@@ -49,7 +50,7 @@ struct State {
 impl Queue {
     fn current() -> io::Result<Arc<Self>> {
         let runtime = Handle::current().id();
-        let known = QUEUES.read().unwrap_or_else(PoisonError::into_inner).get(&runtime).cloned();
+        let known = QUEUES.read().get(&runtime).cloned();
         if let Some(queue) = known.and_then(|it| it.upgrade()) {
             return Ok(queue);
         }
@@ -59,7 +60,7 @@ impl Queue {
         let queue = Arc::new(Self { timer, state: Mutex::default() });
         #[allow(clippy::disallowed_methods, reason = "it lives as long as its runtime")]
         tokio::spawn(Arc::clone(&queue).run());
-        let mut queues = QUEUES.write().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = QUEUES.write();
         queues.retain(|_, it| it.strong_count() > 0);
         queues.insert(runtime, Arc::downgrade(&queue));
         Ok(queue)
@@ -90,7 +91,7 @@ impl Queue {
 
     /// Changes the waiters, and sets the timer to their earliest deadline.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let result = change(&mut state);
         let earliest = state.waiters.keys().next().map(|key| key.0);
         if std::mem::replace(&mut state.armed, earliest) != earliest {

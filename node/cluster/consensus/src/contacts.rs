@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::{RaftMetrics, ServerState};
+use parking_lot::{Mutex, MutexGuard};
 use rung_proto::NodeId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -88,7 +88,7 @@ impl Contacts {
 
     /// This lock is taken last.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Whether all nodes understand the messages that came with leases.

@@ -3,9 +3,10 @@
 //! The protocol's own timeouts are fixed. This timer only decides when a follower may act on
 //! them, so it affects liveness and never safety: no lease depends on it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_sched::{Backoff, DelayEstimate, MAX_ALLOWANCE};
 use tokio::time::Instant;
 
@@ -119,7 +120,7 @@ impl SharedTimer {
 
     /// Calls `action` with the timer and the current time.
     pub(crate) fn with<T>(&self, action: impl FnOnce(&mut ElectionTimer, Duration) -> T) -> T {
-        let mut timer = self.timer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut timer = self.timer.lock();
         action(&mut timer, self.started.elapsed())
     }
 }

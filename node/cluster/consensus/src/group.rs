@@ -1,7 +1,7 @@
 //! One group on this node.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use rung_proto::{GroupId, NodeId};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -373,7 +374,7 @@ impl Group {
 
     pub(crate) fn hear(&self, term: u64) {
         self.update_timer(|timer, now| timer.hear_leader(now, term));
-        *self.0.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.heard.lock() = Some(Instant::now());
     }
 
     /// The leader that this voter follows, and how long it has sent nothing.
@@ -383,7 +384,7 @@ impl Group {
             let votes = status.voters.contains(&self.0.node);
             status.leader.filter(|leader| votes && *leader != self.0.node)?
         };
-        let heard = *self.0.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = *self.0.heard.lock();
         Some((leader, heard?.elapsed()))
     }
 

@@ -3,9 +3,10 @@
 //! The promise is enforced where a vote is saved, so it covers granting and campaigning alike.
 //! Unlike openraft's lease, it is never waived on suspicion. [`crate::contacts`] has the leader's side.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// The lease grows by this many round trips, so that a distant voter renews it in time.
@@ -59,13 +60,9 @@ struct State {
 }
 
 impl Promise {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns false if the replica has begun to leave `term`.
     pub(crate) fn extend(&self, term: u64, until: Instant) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if term >= state.min_term {
             state.current = state.current.max(Some((term, until)));
         }
@@ -74,7 +71,7 @@ impl Promise {
 
     /// Ends the promise to the leader of `term`, which has given up its lease or has a successor.
     pub(crate) fn release(&self, term: u64) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.min_term = state.min_term.max(term.saturating_add(1));
         state.current.take_if(|(promised, _)| *promised <= term);
     }
@@ -82,7 +79,7 @@ impl Promise {
     /// Waits until the replica may vote in `term`.
     pub(crate) async fn wait_to_vote(&self, term: u64) {
         let current = {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             state.min_term = state.min_term.max(term);
             state.current
         };

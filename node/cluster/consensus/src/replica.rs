@@ -2,13 +2,14 @@
 
 use std::io;
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, Snapshot};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::entry;
@@ -165,7 +166,7 @@ impl Replica {
         self.bytes_since_snapshot += batch.bytes as u64;
         self.sends.applied(batch.bytes as u64);
         batch.bytes = 0;
-        let machine = self.machine.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.get_mut();
         let answers = if machine.waits_for_disk(&entries) {
             blocking(|| machine.apply(&entries))?
         } else {
@@ -192,13 +193,13 @@ impl Replica {
     }
 
     fn own_copy(&mut self) -> Option<OwnCopy> {
-        self.machine.get_mut().unwrap_or_else(PoisonError::into_inner).own_copy()
+        self.machine.get_mut().own_copy()
     }
 
     fn restore(&mut self, snapshot: SnapshotFile) -> io::Result<()> {
         let snapshot = self.store.publish(snapshot)?;
         let (_, mut content) = snapshot.reader()?;
-        let machine = self.machine.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.get_mut();
         blocking(|| {
             machine.restore(&mut content)?;
             content.verify_rest()
@@ -213,7 +214,7 @@ impl Replica {
         let LandedState { landed, machine: _machine } = state;
         // Should a crash come before the membership is noted, it is found here.
         self.store.write(meta, Box::new(io::empty()))?;
-        let machine = self.machine.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.get_mut();
         blocking(|| machine.take_over(landed)).map_err(|error| self.log.note(error))
     }
 
@@ -238,7 +239,7 @@ impl Replica {
         };
         let meta = RaftSnapshotMeta { last_log_id: Some(current), last_membership: membership };
         let header = SnapshotHeader::new(self.store.group(), &meta);
-        let machine = self.machine.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.get_mut();
         let source = blocking(|| machine.snapshot())?;
         let encoder = SnapshotEncoder::new(&header, source);
         let live = LiveSnapshot { encoder, sending: self.sends.begin(current) };
@@ -367,7 +368,7 @@ impl RaftStateMachine<Types> for Replica {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotWriter {
         self.bytes_since_snapshot = 0;
-        let machine = self.machine.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.get_mut();
         let source = blocking(|| machine.snapshot());
         let meta = RaftSnapshotMeta {
             last_log_id: self.last,
@@ -431,7 +432,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotWriter {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let source = self.source.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let source = self.source.get_mut();
         let Some(source) = source.take() else {
             return Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Nothing });
         };

@@ -4,7 +4,7 @@
 //! reachable peer could report the loss, a leader may be elected that lacks committed entries. A
 //! replica that has them stops instead of following, so that its owner can save them.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use rung_proto::NodeId;
@@ -41,7 +41,7 @@ impl Group {
 
     /// Present once the leader's log has contradicted this replica's commits. The group then stops.
     pub fn divergence(&self) -> Option<Divergence> {
-        *self.0.divergence.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.divergence.lock()
     }
 
     /// Whether this is the intact one of two voters. Nothing can be committed without it, not even
@@ -122,7 +122,7 @@ impl Group {
         let common = positions().take_while(|at| !contradicts(at)).last();
         let fork = common.filter(|at| at.term == committed.term && !has_two_leaders);
         let divergence = Divergence { committed, fork: fork.map(|at| at.index) };
-        let known = || self.0.divergence.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.0.divergence.lock();
         known().take_if(|it| it.fork.is_none());
         known().get_or_insert(divergence);
         if previous.is_some_and(|at| contradicts(&at)) {

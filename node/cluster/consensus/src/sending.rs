@@ -5,7 +5,9 @@
 //! of a large state never have a whole one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::raft_types::RaftLogId;
 
@@ -31,16 +33,12 @@ pub(crate) struct Sending {
     number: u64,
 }
 
-fn lock(begun: &Begun) -> MutexGuard<'_, BTreeMap<u64, (RaftLogId, u64)>> {
-    begun.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Sends {
     /// Begins to send the state at an entry.
     pub(crate) fn begin(&mut self, at: RaftLogId) -> Sending {
         let number = self.next;
         self.next += 1;
-        lock(&self.begun).insert(number, (at, self.applied + KEEP_BYTES));
+        self.begun.lock().insert(number, (at, self.applied + KEEP_BYTES));
         Sending { begun: Arc::clone(&self.begun), number }
     }
 
@@ -51,7 +49,7 @@ impl Sends {
 
     /// Up to where the log may be purged, when it could be up to `durable`.
     pub(crate) fn limit(&self, durable: Option<RaftLogId>) -> Option<RaftLogId> {
-        let begun = lock(&self.begun);
+        let begun = self.begun.lock();
         let kept_for = begun.values().filter(|(_, limit)| self.applied <= *limit);
         match kept_for.map(|(at, _)| *at).min() {
             Some(oldest) => durable.min(Some(oldest)),
@@ -63,13 +61,13 @@ impl Sends {
 impl Sending {
     /// Records progress, which retains as many more bytes of log.
     pub(crate) fn sent(&self, bytes: u64) {
-        lock(&self.begun).entry(self.number).and_modify(|(_, limit)| *limit += bytes);
+        self.begun.lock().entry(self.number).and_modify(|(_, limit)| *limit += bytes);
     }
 }
 
 impl Drop for Sending {
     fn drop(&mut self) {
-        lock(&self.begun).remove(&self.number);
+        self.begun.lock().remove(&self.number);
     }
 }
 

@@ -5,12 +5,13 @@
 //! only its random ID.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::AsyncRuntime as _;
+use parking_lot::Mutex;
 use rand::Rng as _;
 use rung_proto::{GroupId, NodeId};
 use rung_sched::sleep_until;
@@ -47,7 +48,7 @@ impl HeartbeatReceiver {
         groups: Option<GroupList>,
         lease_ms: Option<u32>,
     ) -> Answer {
-        let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.lists.lock();
         if let Some(groups) = groups {
             lists.insert(from, (list, groups));
         }

@@ -5,12 +5,13 @@
 //! recent contact grants no vote and does not campaign. Proposals and reads need no timer, so
 //! they do not wake the group.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::WaitError;
 use openraft::{AsyncRuntime as _, Instant as _, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use rung_proto::NodeId;
 use tokio::sync::Notify;
@@ -70,12 +71,8 @@ impl Progress {
 }
 
 impl Sleep {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_asleep(&self) -> bool {
-        self.state().is_asleep
+        self.0.0.lock().is_asleep
     }
 
     pub(crate) async fn until_awake(&self) {
@@ -97,7 +94,7 @@ impl Sleep {
 
     /// Wakes the replica and lets it grant votes at once.
     pub(crate) fn revoke_lease(&self) {
-        let mut state = self.state();
+        let mut state = self.0.0.lock();
         state.lease = Duration::ZERO;
         self.end(&mut state);
     }
@@ -105,17 +102,17 @@ impl Sleep {
     /// Keeps a leader awake for the rest of its term. openraft refuses proposals and sends no
     /// heartbeats once a transfer has begun, so a failed transfer ends only with an election.
     pub(crate) fn begin_transfer(&self, term: u64) {
-        self.state().transfer_term = Some(term);
+        self.0.0.lock().transfer_term = Some(term);
         self.revoke_lease();
     }
 
     pub(crate) fn is_transferring(&self, term: u64) -> bool {
-        self.state().transfer_term == Some(term)
+        self.0.0.lock().transfer_term == Some(term)
     }
 
     /// The term of the last sleep, and the earliest time at which to campaign in it.
     pub(crate) fn election_deadline(&self) -> Option<(u64, Instant)> {
-        let state = self.state();
+        let state = self.0.0.lock();
         Some((state.term, state.contact? + state.lease + state.timeout))
     }
 }
@@ -157,7 +154,7 @@ impl Group {
         };
         while !is_ready(&inner.metrics.borrow_watched()) {
             let slept_until = {
-                let state = inner.sleep.state();
+                let state = inner.sleep.0.0.lock();
                 if state.is_asleep { Some(began) } else { state.woke_at }
             };
             let timeout = inner.config.election_max() * 2 + rung_sched::allowance();
@@ -211,7 +208,7 @@ impl Group {
         sleep_after: Option<Duration>,
     ) -> Option<Position> {
         let inner = &*self.0;
-        let mut state = inner.sleep.state();
+        let mut state = inner.sleep.0.0.lock();
         let status = inner.status.borrow();
         let last = settled(&status, inner.node).filter(|it| Some(it.term) != state.transfer_term);
         let lease = inner.config.election_max();
@@ -249,7 +246,7 @@ impl Group {
     /// `leader` in the term of `last`, and knows that entry to be committed.
     pub(crate) fn follow_asleep(&self, now: Instant, leader: NodeId, last: Position) -> bool {
         let inner = &*self.0;
-        let mut state = inner.sleep.state();
+        let mut state = inner.sleep.0.0.lock();
         let status = inner.status.borrow();
         let follows = matches!(status.role, GroupRole::Follower | GroupRole::Learner)
             && (status.term, status.leader) == (last.term, Some(leader))
@@ -291,7 +288,7 @@ impl Group {
     pub(crate) fn vote_refusal(&self) -> Option<Answer> {
         let vote = self.0.raft.metrics().borrow_watched().vote;
         let last = self.0.status.borrow().committed;
-        let state = self.0.sleep.state();
+        let state = self.0.sleep.0.0.lock();
         (vote.leader_id.term == state.term && state.contact?.elapsed() < state.lease)
             .then(|| Answer::Vote { ballot: (&vote).into(), granted: false, last })
     }

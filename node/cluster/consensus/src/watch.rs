@@ -4,11 +4,12 @@
 
 use std::ops::Deref;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft::{OptionalSend, OptionalSync};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 /// Values that tasks watch.
@@ -25,13 +26,9 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    fn read(&self) -> RwLockReadGuard<'_, (T, u64)> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn modify(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         {
-            let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.current.write();
             if !modify(&mut current.0) {
                 return false;
             }
@@ -137,11 +134,11 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.0.read())
+        Ref(self.0.current.read())
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        let seen = self.0.read().1;
+        let seen = self.0.current.read().1;
         Receiver::new(&self.0, seen)
     }
 }
@@ -154,7 +151,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
             // From here on no change is missed, so the look comes after.
             changed.as_mut().enable();
             let ended = self.shared.senders.load(Ordering::Acquire) == 0;
-            let version = self.shared.read().1;
+            let version = self.shared.current.read().1;
             if version != self.seen {
                 self.seen = version;
                 return Ok(());
@@ -167,11 +164,11 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.shared.read())
+        Ref(self.shared.current.read())
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        let current = self.shared.read();
+        let current = self.shared.current.read();
         self.seen = current.1;
         Ref(current)
     }

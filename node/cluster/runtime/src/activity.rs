@@ -1,8 +1,10 @@
 //! Tracks the client work that a planned change of a primary would interrupt.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Work that ended this recently is likely to recur before the scheduler has acted on a report.
 const RECENT: Duration = Duration::from_secs(10);
@@ -31,7 +33,7 @@ impl Activity {
     /// Begins work for which a handover would wait up to `grace`.
     #[must_use]
     pub fn begin(&self, grace: Duration) -> ActivityGuard {
-        let (overdue_at, mut state) = (Instant::now() + grace, self.state());
+        let (overdue_at, mut state) = (Instant::now() + grace, self.0.lock());
         state.last_number += 1;
         let key = (overdue_at, state.last_number);
         state.guards.insert(key);
@@ -51,19 +53,15 @@ impl Activity {
     }
 
     fn is_busy_at(&self, now: Instant) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         state.guards.first().is_some_and(|(overdue_at, _)| *overdue_at <= now)
             || state.last_busy.is_some_and(|at| now < at + RECENT)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for ActivityGuard {
     fn drop(&mut self) {
-        let (now, mut state) = (Instant::now(), self.activity.state());
+        let (now, mut state) = (Instant::now(), self.activity.0.lock());
         state.guards.remove(&self.key);
         if self.key.0 <= now {
             state.last_busy = Some(now);

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use rung_proto::ActorStatus;
 use rung_proto::Role;
 
@@ -50,7 +51,8 @@ impl Actors {
 
     /// The tree in depth-first order.
     pub fn status(&self) -> Vec<ActorStatus> {
-        let mut tree: Vec<_> = self.entries().iter().map(|(path, it)| it.status(path)).collect();
+        let mut tree: Vec<_> =
+            self.entries.lock().iter().map(|(path, it)| it.status(path)).collect();
         tree.sort_by(|one, other| one.path.split('/').cmp(other.path.split('/')));
         tree
     }
@@ -66,7 +68,7 @@ impl Actors {
     }
 
     fn find(&self, actor: &str) -> Result<Weak<Surroundings>, CrashError> {
-        let entries = self.entries();
+        let entries = self.entries.lock();
         if let Some(entry) = entries.get(actor) {
             return Ok(entry.life.clone());
         }
@@ -99,33 +101,29 @@ impl Actors {
     ) -> Registration {
         let entry =
             Entry { name, role, entrance: Arc::clone(&entrance), restarts: 0, life: Weak::new() };
-        self.entries().insert(Arc::clone(&path), entry);
+        self.entries.lock().insert(Arc::clone(&path), entry);
         Registration { actors: Arc::clone(self), path, entrance }
     }
 
     pub(crate) fn running(&self, path: &str, life: &Arc<Surroundings>) {
-        if let Some(entry) = self.entries().get_mut(path) {
+        if let Some(entry) = self.entries.lock().get_mut(path) {
             entry.life = Arc::downgrade(life);
         }
     }
 
     /// Counts a restart, and returns the total.
     pub(crate) fn restarting(&self, path: &str) -> u32 {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(path) else { return 0 };
         entry.life = Weak::new();
         entry.restarts = entry.restarts.saturating_add(1);
         entry.restarts
     }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut entries = self.actors.entries();
+        let mut entries = self.actors.entries.lock();
         // The child of a restarted parent may have taken the path already.
         if entries.get(&self.path).is_some_and(|it| Arc::ptr_eq(&it.entrance, &self.entrance)) {
             entries.remove(&self.path);

@@ -5,10 +5,11 @@
 //! life; those in the mailbox of a crashed life are dropped, so delivery is at most once.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ractor::{ActorId, ActorRef, MessagingErr};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -103,7 +104,7 @@ impl Entrance {
 
     /// Accepts messages for an actor that is about to start.
     pub(crate) fn open(&self, owner: u64) {
-        let mut target = self.target();
+        let mut target = self.target.lock();
         self.owner.store(owner, Ordering::Relaxed);
         if !matches!(*target, Target::Buffer(_)) {
             *target = Target::Buffer(Vec::new());
@@ -111,7 +112,7 @@ impl Entrance {
     }
 
     pub(crate) fn attach(&self, mailbox: ActorRef<Mail>) {
-        let mut target = self.target();
+        let mut target = self.target.lock();
         if let Target::Buffer(buffered) = &mut *target {
             for mail in buffered.drain(..) {
                 // The actor has not run yet, so its mailbox is open.
@@ -123,14 +124,14 @@ impl Entrance {
 
     /// Buffers messages for the next life.
     pub(crate) fn detach(&self, life: ActorId) {
-        let mut target = self.target();
+        let mut target = self.target.lock();
         if matches!(&*target, Target::Mailbox(mailbox) if mailbox.get_id() == life) {
             *target = Target::Buffer(Vec::new());
         }
     }
 
     pub(crate) fn close(&self, owner: u64) {
-        let mut target = self.target();
+        let mut target = self.target.lock();
         if self.owner.load(Ordering::Relaxed) == owner {
             let buffered = std::mem::replace(&mut *target, Target::Closed);
             drop((target, buffered));
@@ -139,7 +140,7 @@ impl Entrance {
 
     /// Returns the mail if it was refused.
     fn push(&self, mail: Mail) -> Option<Mail> {
-        let mut target = self.target();
+        let mut target = self.target.lock();
         match &mut *target {
             Target::Closed => Some(mail),
             Target::Buffer(buffered) => {
@@ -151,10 +152,6 @@ impl Entrance {
                 Ok(()) | Err(_) => None,
             },
         }
-    }
-
-    fn target(&self) -> MutexGuard<'_, Target> {
-        self.target.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

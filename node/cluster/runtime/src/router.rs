@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use rung_proto::encoding::{self, DecodeError};
 use rung_proto::{Failure, Incarnation, Role};
 use rung_transport::{IncomingCall, PeerIdentity};
@@ -168,7 +169,7 @@ impl ActorRouter {
     {
         let route: Route =
             Arc::new(move |from, deadline, body| deliver(&inbox, from, deadline, body));
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.routes.write();
         let key = (role, name.to_owned());
         if routes.contains_key(&key) {
             return Err(RouteTaken { role, name: key.1 });
@@ -179,7 +180,7 @@ impl ActorRouter {
 
     /// Other nodes no longer reach the actor; whether they did before.
     pub fn unroute(&self, role: Option<Role>, name: &str) -> bool {
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.routes.write();
         routes.remove(&(role, name.to_owned())).is_some()
     }
 
@@ -209,7 +210,7 @@ impl ActorRouter {
                     let running = self.incarnation;
                     return Err(ActorRefusal::WrongIncarnation { asked, running });
                 }
-                let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+                let routes = self.routes.read();
                 let route = routes.get(&(role, name)).cloned();
                 route.map(|route| (route, body)).ok_or(ActorRefusal::UnknownActor)
             });

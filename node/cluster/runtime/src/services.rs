@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use rung_transport::{CallHandler, CallRefusal, IncomingCall};
 
 /// Handles the calls of one service. The function itself runs in the order in
@@ -54,7 +55,7 @@ impl ServiceTable {
         name: &'static str,
         handler: ServiceHandler,
     ) -> Result<(), ServiceTaken> {
-        let mut services = self.services.write().unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.write();
         if let Some((owner, _)) = services.get(&number) {
             return Err(ServiceTaken { number, owner, wanted: name });
         }
@@ -64,7 +65,7 @@ impl ServiceTable {
 
     /// Takes a service away; whether there was one.
     pub fn unregister(&self, number: u16) -> bool {
-        let mut services = self.services.write().unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.write();
         services.remove(&number).is_some()
     }
 
@@ -81,7 +82,7 @@ impl ServiceTable {
     }
 
     fn find(&self, number: u16) -> Option<ServiceHandler> {
-        let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
+        let services = self.services.read();
         services.get(&number).map(|(_, handler)| handler.clone())
     }
 }

@@ -1,11 +1,12 @@
 //! Tasks that have an owner: they are aborted when their handle is dropped.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 use tracing::Instrument;
@@ -76,7 +77,7 @@ impl TaskSet {
     }
 
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>, runtime: &Handle) -> AbortHandle {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // The panic hook has logged and counted any panic.
         while state.tasks.try_join_next().is_some() {}
         if state.closed {
@@ -98,13 +99,9 @@ impl TaskSet {
     }
 
     fn take(&self) -> JoinSet<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.closed = true;
         std::mem::take(&mut state.tasks)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

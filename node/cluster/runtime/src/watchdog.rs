@@ -10,11 +10,13 @@ mod backtrace;
 mod stall;
 mod threads;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 pub use stall::{LoopState, Verdict, WatchdogConfig};
 pub use threads::Thread;
@@ -69,7 +71,7 @@ struct Beat {
 
 impl Beat {
     fn age(&self) -> Duration {
-        self.time.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.time.lock().elapsed()
     }
 }
 
@@ -96,7 +98,7 @@ pub struct Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.ticking.abort();
-        let mut loops = self.loops.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loops = self.loops.lock();
         loops.retain(|watched| !Arc::ptr_eq(&watched.beat, &self.beat));
     }
 }
@@ -134,7 +136,7 @@ impl Watchdog {
             thread: AtomicI32::new(0),
             time: Mutex::new(Instant::now()),
         });
-        let mut loops = self.loops.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loops = self.loops.lock();
         if loops.len() >= MAX_LOOPS {
             return None;
         }
@@ -165,7 +167,7 @@ impl Drop for Watchdog {
 async fn tick(beat: Arc<Beat>, every: Duration) {
     loop {
         beat.thread.store(threads::current(), Ordering::Relaxed);
-        *beat.time.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *beat.time.lock() = Instant::now();
         beat.count.fetch_add(1, Ordering::Release);
         rung_sched::tick(every).await;
     }
@@ -185,12 +187,7 @@ fn watch(
         let now = began.elapsed();
         let pause = config.pause((now - last).saturating_sub(skipped));
         last = now;
-        let oldest = loops
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .map(|it| it.beat.age())
-            .max();
+        let oldest = loops.lock().iter().map(|it| it.beat.age()).max();
         skipped = config.skip(oldest.unwrap_or_default());
         if let Some(length) = pause {
             counters.pauses.fetch_add(1, Ordering::Relaxed);
@@ -236,7 +233,7 @@ fn look(
 ) -> Vec<StallReport> {
     let mut stalled_loops = Vec::new();
     {
-        let mut loops = loops.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loops = loops.lock();
         for watched in loops.iter_mut() {
             let count = watched.beat.count.load(Ordering::Acquire);
             // A stall counts from the last tick, which may be several intervals old.

@@ -4,10 +4,11 @@
 //! byte (0 accepted, 1 refused) and the handler's bytes or a [`Failure`].
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,7 +17,6 @@ use crate::error::JoinError;
 use crate::identity::PeerIdentity;
 use crate::link::{CloseCode, close};
 use crate::mesh::{Inner, MeshLimits};
-use crate::sync::lock;
 use crate::tls::{PinFailure, PinVerifier, explain, join_config};
 
 /// The largest join request, in bytes.
@@ -50,7 +50,7 @@ impl JoinGate {
 
     fn enter(&self) -> Option<OwnedSemaphorePermit> {
         let slot = self.slots.clone().try_acquire_owned().ok()?;
-        lock(&self.bucket).take(Instant::now()).then_some(slot)
+        self.bucket.lock().take(Instant::now()).then_some(slot)
     }
 }
 

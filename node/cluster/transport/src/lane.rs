@@ -1,13 +1,11 @@
 //! One ordered lane of a connection: frames are collected in a bounded buffer
 //! and written many at a time.
 
-use std::sync::Mutex;
-
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::frame::{Frame, MAX_HEADER, put_frame};
-use crate::sync::lock;
 
 /// The two lanes to a peer. Each is in order; a slow one does not hold up the
 /// other.
@@ -62,7 +60,7 @@ impl Outbox {
     /// Appends a frame whose body has `body` bytes, without waiting.
     pub(crate) fn push(&self, frame: &Frame, body: usize) -> Result<(), PushError> {
         let was_empty = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.closed {
                 return Err(PushError::Closed);
             }
@@ -100,7 +98,7 @@ impl Outbox {
     async fn take(&self) -> Option<Bytes> {
         loop {
             {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 if state.closed {
                     return None;
                 }
@@ -118,7 +116,7 @@ impl Outbox {
     /// Refuses everything from now on and drops what waits.
     pub(crate) fn close(&self) {
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.closed = true;
             state.bytes = BytesMut::new();
         }
@@ -128,7 +126,7 @@ impl Outbox {
 
     /// Bytes waiting, for metrics.
     pub(crate) fn waiting(&self) -> usize {
-        lock(&self.state).bytes.len()
+        self.state.lock().bytes.len()
     }
 
     /// Writes what is pushed until the connection ends.

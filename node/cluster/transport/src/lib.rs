@@ -29,7 +29,6 @@ mod serve;
 mod server_certificate;
 mod shape;
 mod stream;
-mod sync;
 mod timer;
 mod tls;
 mod token;

@@ -5,12 +5,13 @@ mod streams;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rung_proto::{Generation, Incarnation, NodeId};
 use tokio::sync::watch;
 
@@ -29,7 +30,6 @@ use crate::link::{CloseCode, Link};
 use crate::peer::{Outgoing, Peer, Submitted};
 use crate::serve::LocalServer;
 use crate::shape::{LinkShape, LinkShapes};
-use crate::sync::lock;
 use crate::tls::Credentials;
 use crate::{endpoint, join};
 
@@ -179,7 +179,7 @@ impl Mesh {
             return;
         };
         peer.set_address(address);
-        let dc = lock(&self.inner.dc_hints).get(&node).cloned();
+        let dc = self.inner.dc_hints.lock().get(&node).cloned();
         if let Some(dc) = dc {
             self.inner.shapes.learn(address, &dc);
         }
@@ -192,7 +192,7 @@ impl Mesh {
         if let Some(address) = peer.and_then(|peer| peer.address()) {
             self.inner.shapes.learn(address, dc);
         }
-        let mut hints = lock(&self.inner.dc_hints);
+        let mut hints = self.inner.dc_hints.lock();
         if hints.len() < self.inner.limits.max_connections || hints.contains_key(&node) {
             hints.insert(node, dc.to_owned());
         }
@@ -200,8 +200,8 @@ impl Mesh {
 
     /// Takes a node out of the address book and closes its connections.
     pub fn remove_peer(&self, node: NodeId) {
-        let peer = lock(&self.inner.peers).remove(&node);
-        lock(&self.inner.dc_hints).remove(&node);
+        let peer = self.inner.peers.lock().remove(&node);
+        self.inner.dc_hints.lock().remove(&node);
         let Some(peer) = peer else { return };
         for link in peer.remove() {
             link.close(CloseCode::Refused, "the node was removed");
@@ -409,12 +409,12 @@ fn describe(peer: &Peer) -> PeerLink {
 
 impl Inner {
     pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        lock(&self.peers).get(&node).cloned()
+        self.peers.lock().get(&node).cloned()
     }
 
     /// The peer, as a new one if need be; nothing when there are too many.
     pub(crate) fn peer_or_new(&self, node: NodeId) -> Option<Arc<Peer>> {
-        let mut peers = lock(&self.peers);
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.get(&node) {
             return Some(peer.clone());
         }
@@ -493,7 +493,7 @@ impl Inner {
     }
 
     fn all_peers(&self) -> Vec<Arc<Peer>> {
-        lock(&self.peers).values().cloned().collect()
+        self.peers.lock().values().cloned().collect()
     }
 
     /// Connects in the background, on the mesh's own runtime.

@@ -7,11 +7,12 @@ mod data_links;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_proto::{Incarnation, NodeId};
 use tokio::sync::oneshot;
 
@@ -21,7 +22,6 @@ use crate::frame::{Frame, LinkClass};
 use crate::lane::{Lane, PushError};
 use crate::link::Link;
 use crate::mesh::MeshLimits;
-use crate::sync::lock;
 
 /// Datagrams that wait for a connection; older ones are dropped for newer ones.
 const MAX_WAITING_DATAGRAMS: usize = 16;
@@ -191,7 +191,7 @@ impl Peer {
     }
 
     pub(crate) fn set_address(&self, address: SocketAddr) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.address.replace(address) != Some(address) {
             // What failed at the old address says nothing of the new one.
             for class in [LinkClass::Main, LinkClass::Bulk] {
@@ -203,7 +203,7 @@ impl Peer {
     }
 
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        lock(&self.state).target()
+        self.state.lock().target()
     }
 
     /// Takes note of a call that is about to be submitted.
@@ -213,7 +213,7 @@ impl Peer {
     ) -> (PendingCall, oneshot::Receiver<Answer>) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (answer, receiver) = oneshot::channel();
-        lock(&self.pending[lane.index()]).insert(id, Pending { answer, sent_on: None });
+        self.pending[lane.index()].lock().insert(id, Pending { answer, sent_on: None });
         (PendingCall { peer: self.clone(), lane, id }, receiver)
     }
 
@@ -226,7 +226,7 @@ impl Peer {
     ) -> Result<Submitted, CallError> {
         loop {
             let link = {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 let Some(link) = state.main.live() else {
                     return self.wait(&mut state, lane, outgoing, limits);
                 };
@@ -286,7 +286,7 @@ impl Peer {
 
     /// False when nobody waits for that call any more.
     fn note_sent(&self, lane: Lane, id: u64, sent_on: Option<u64>) -> bool {
-        let mut pending = lock(&self.pending[lane.index()]);
+        let mut pending = self.pending[lane.index()].lock();
         let Some(call) = pending.get_mut(&id) else {
             return false;
         };
@@ -298,7 +298,7 @@ impl Peer {
     /// its call went out on is not one.
     pub(crate) fn complete(&self, lane: Lane, link: u64, id: u64, answer: Answer) {
         let call = {
-            let mut pending = lock(&self.pending[lane.index()]);
+            let mut pending = self.pending[lane.index()].lock();
             if pending.get(&id).is_none_or(|call| call.sent_on != Some(link)) {
                 return;
             }
@@ -312,7 +312,7 @@ impl Peer {
 
     /// A live bulk connection, or a place in the queue for one.
     pub(crate) fn bulk_link(&self) -> Result<BulkLink, CallError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(link) = state.bulk.live() {
             return Ok(BulkLink::Ready(link));
         }
@@ -332,7 +332,7 @@ impl Peer {
     /// Sends a datagram, or keeps it until there is a connection. True when the
     /// caller has to start connecting.
     pub(crate) fn send_datagram(&self, address: SocketAddr, body: Bytes) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.hint = Some(address);
         let Some(link) = state.main.live() else {
             if state.removed {
@@ -354,12 +354,12 @@ impl Peer {
 
     /// When the next attempt to connect may begin.
     pub(crate) fn next_attempt(&self, class: LinkClass) -> Instant {
-        lock(&self.state).slot(class).next_attempt
+        self.state.lock().slot(class).next_attempt
     }
 
     /// Where to connect to; nothing when there is no need any more.
     pub(crate) fn dial_target(&self, class: LinkClass) -> Option<SocketAddr> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let target = state.target();
         let removed = state.removed;
         let slot = state.slot(class);
@@ -374,7 +374,7 @@ impl Peer {
     pub(crate) fn dial_failed(&self, class: LinkClass, why: &str, limits: &MeshLimits) {
         let error = CallError::Unreachable(why.to_owned());
         let abandoned = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let slot = state.slot(class);
             slot.dialling = false;
             slot.backoff = (slot.backoff * 2).clamp(limits.backoff_min, limits.backoff_max);
@@ -389,7 +389,7 @@ impl Peer {
         for (lane, outgoing) in abandoned.waiting {
             match outgoing {
                 Outgoing::Call { id, .. } => {
-                    let call = lock(&self.pending[lane.index()]).remove(&id);
+                    let call = self.pending[lane.index()].lock().remove(&id);
                     if let Some(call) = call {
                         let _ = call.answer.send(Err(error.clone()));
                     }
@@ -407,13 +407,13 @@ impl Peer {
 
     /// Whether a connection of that start of the node would be taken.
     pub(crate) fn check_incarnation(&self, incarnation: Incarnation) -> Result<(), String> {
-        check_incarnation(incarnation, lock(&self.state).incarnation)
+        check_incarnation(incarnation, self.state.lock().incarnation)
     }
 
     /// Takes a new connection into use and hands it what waited. Returns the
     /// connections whose place it took.
     pub(crate) fn install(&self, link: &Arc<Link>) -> Result<Vec<Arc<Link>>, String> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.removed {
             return Err("the node was removed".to_owned());
         }
@@ -473,13 +473,14 @@ impl Peer {
     pub(crate) fn link_ended(&self, link: &Link) -> bool {
         link.mark_closed();
         let was_last = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let slot = state.slot(link.class);
             slot.forget(link.serial);
             slot.live().is_none()
         };
         for pending in &self.pending {
-            let lost: Vec<Pending> = lock(pending)
+            let lost: Vec<Pending> = pending
+                .lock()
                 .extract_if(|_, call| call.sent_on == Some(link.serial))
                 .map(|(_, call)| call)
                 .collect();
@@ -493,7 +494,7 @@ impl Peer {
     /// Makes the peer unusable and returns its connections.
     pub(crate) fn remove(&self) -> Vec<Arc<Link>> {
         let (links, main, bulk) = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.removed = true;
             let links = state.all_links();
             let main = Abandoned::take(&mut state, LinkClass::Main);
@@ -506,12 +507,12 @@ impl Peer {
 
     /// Every connection, also those that only the other side chose to use.
     pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
-        lock(&self.state).all_links()
+        self.state.lock().all_links()
     }
 
     /// The connections in use, main first.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let main = state.main.live();
         main.into_iter().chain(state.bulk.live()).chain(state.data.iter().cloned()).collect()
     }
@@ -568,13 +569,13 @@ pub(crate) struct PendingCall {
 impl PendingCall {
     /// Gives up; true when the call was handed to a connection before.
     pub(crate) fn give_up(self) -> bool {
-        let call = lock(&self.peer.pending[self.lane.index()]).remove(&self.id);
+        let call = self.peer.pending[self.lane.index()].lock().remove(&self.id);
         call.is_none_or(|call| call.sent_on.is_some())
     }
 }
 
 impl Drop for PendingCall {
     fn drop(&mut self) {
-        lock(&self.peer.pending[self.lane.index()]).remove(&self.id);
+        self.peer.pending[self.lane.index()].lock().remove(&self.id);
     }
 }

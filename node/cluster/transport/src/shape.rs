@@ -8,16 +8,15 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-
-use crate::sync::lock;
 
 /// Packets on the simulated wire hold at most this many bytes; what does not fit
 /// is lost, as in a router whose buffer is full.
@@ -141,7 +140,7 @@ pub(crate) struct LinkShapes {
 
 impl LinkShapes {
     pub(crate) fn set(&self, dc: &str, shape: Option<LinkShape>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         match shape {
             Some(shape) => {
                 let link = ShapedLink { shape, free_at: Instant::now() };
@@ -156,7 +155,7 @@ impl LinkShapes {
 
     /// Learns in which data center an address is.
     pub(crate) fn learn(&self, address: SocketAddr, dc: &str) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.dc_of.len() >= MAX_ADDRESSES && !state.dc_of.contains_key(&address) {
             return;
         }
@@ -166,9 +165,9 @@ impl LinkShapes {
     /// Forgets addresses that are no longer in use once the table is full. Data threads dial from
     /// new ports after each restart.
     pub(crate) fn prune(&self, in_use: impl FnOnce() -> HashSet<SocketAddr>) {
-        if lock(&self.state).dc_of.len() >= MAX_ADDRESSES {
+        if self.state.lock().dc_of.len() >= MAX_ADDRESSES {
             let in_use = in_use();
-            lock(&self.state).dc_of.retain(|address, _| in_use.contains(address));
+            self.state.lock().dc_of.retain(|address, _| in_use.contains(address));
         }
     }
 
@@ -179,7 +178,7 @@ impl LinkShapes {
 
     /// Takes the packets for a shaped link. False when the link is not shaped.
     fn take(&self, transmit: &Transmit<'_>, socket: &Weak<dyn AsyncUdpSocket>) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let ShapeState { links, dc_of, queue, queued_bytes, sequence } = &mut *state;
         let dc = dc_of.get(&transmit.destination);
         let Some(link) = dc.and_then(|dc| links.get_mut(dc)) else {
@@ -216,7 +215,7 @@ impl LinkShapes {
 
     /// The next packet that is due, or when the next one will be.
     fn due(&self, now: Instant) -> Result<Queued, Option<Instant>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let next = state.queue.peek().map(|Reverse(packet)| packet.due);
         match next {
             Some(due) if due <= now => {

@@ -1,9 +1,10 @@
 //! TLS for the mesh: who must show which certificate, and what an error means.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
@@ -15,7 +16,6 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::error::MeshError;
 use crate::identity::{NodeIdentity, PeerIdentity, certificate_hash};
-use crate::sync::lock;
 
 /// Between nodes; a certificate of the cluster is required on both sides.
 pub(crate) const ALPN_MESH: &[u8] = b"rung-mesh/1";
@@ -171,7 +171,7 @@ impl PinVerifier {
 
     /// Why the last handshake was refused here.
     pub(crate) fn failure(&self) -> Option<PinFailure> {
-        lock(&self.failure).clone()
+        self.failure.lock().clone()
     }
 
     fn check(
@@ -218,7 +218,7 @@ impl ServerCertVerifier for PinVerifier {
         match self.check(end_entity, intermediates, now) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
             Err(failure) => {
-                *lock(&self.failure) = Some(failure);
+                *self.failure.lock() = Some(failure);
                 Err(rustls::Error::InvalidCertificate(
                     rustls::CertificateError::ApplicationVerificationFailure,
                 ))

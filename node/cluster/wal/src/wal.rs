@@ -6,10 +6,11 @@ mod driver;
 use std::future::Future;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use rung_proto::GroupId;
 use tokio::sync::{Notify, oneshot, watch};
 use tracing::{error, info, warn};
@@ -151,7 +152,7 @@ impl Wal {
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, ReadError> {
         let shared = &self.handle.shared;
-        let found = shared.lock().find(group, range, max_bytes);
+        let found = shared.core.lock().find(group, range, max_bytes);
         let in_memory = found.iter().all(|found| matches!(found, Found::Here(_)));
         if in_memory || shared.config.driver != Driver::Threads {
             return load(group, found);
@@ -162,29 +163,29 @@ impl Wal {
 
     /// What the log knows of a group, everything queued included.
     pub fn state(&self, group: GroupId) -> GroupState {
-        self.handle.shared.lock().state(group)
+        self.handle.shared.core.lock().state(group)
     }
 
     /// The groups that have a log, everything queued included.
     pub fn groups(&self) -> Vec<GroupId> {
-        self.handle.shared.lock().group_ids()
+        self.handle.shared.core.lock().group_ids()
     }
 
     /// Counters.
     pub fn stats(&self) -> WalStats {
-        self.handle.shared.lock().stats()
+        self.handle.shared.core.lock().stats()
     }
 
     /// Drops the cached payloads that were written before the previous call. They are scattered
     /// over the heap, and keep several times their size resident.
     pub fn age_cache(&self) {
-        self.handle.shared.lock().age_cache();
+        self.handle.shared.core.lock().age_cache();
     }
 
     /// Injects a fault: no sync returns for this long.
     pub fn stall_syncs(&self, duration: Duration) {
         let until = self.handle.shared.stalled_until.lock();
-        *until.unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + duration);
+        *until = Some(Instant::now() + duration);
     }
 
     /// Holds the reason once the log is dead: then end the process.
@@ -199,9 +200,7 @@ impl Wal {
     pub fn close(&self) {
         let shared = &self.handle.shared;
         shared.start_closing();
-        let threads = std::mem::take(
-            &mut *self.handle.threads.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        let threads = std::mem::take(&mut *self.handle.threads.lock());
         if shared.config.driver == Driver::Threads {
             // A thread that panicked has already declared the log dead.
             threads.into_iter().for_each(|thread| drop(thread.join()));
@@ -209,7 +208,7 @@ impl Wal {
             self.flush();
         }
         // Nothing is written any more, so another process may have it.
-        let mut lock_file = shared.lock_file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lock_file = shared.lock_file.lock();
         *lock_file = None;
     }
 
@@ -276,13 +275,9 @@ fn report(config: &WalConfig, recovery: &Recovery) {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, LogCore> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes the core, then does what that entails outside of its lock.
     fn with_core<R>(&self, change: impl FnOnce(&mut LogCore) -> R) -> R {
-        let mut core = self.lock();
+        let mut core = self.core.lock();
         let result = change(&mut core);
         let answers = std::mem::take(&mut core.answers);
         let unneeded = std::mem::take(&mut core.unneeded);
@@ -314,7 +309,7 @@ impl Shared {
                 let path = segment::reused_path(dir, id);
                 let renamed = disk.rename(&segment::path(dir, id), &path);
                 let spare = renamed.is_ok().then_some(Spare { path, file });
-                self.lock().finish_reuse(spare);
+                self.core.lock().finish_reuse(spare);
                 renamed
             }
         };
@@ -332,7 +327,7 @@ impl Shared {
     }
 
     fn start_closing(&self) {
-        self.lock().closed = true;
+        self.core.lock().closed = true;
         self.work.notify_all();
         self.make.notify_all();
         self.task.notify_one();
@@ -360,8 +355,7 @@ impl Shared {
     }
 
     fn perform(&self, batch: Batch) -> Option<WrittenBatch> {
-        let mut buffer =
-            std::mem::take(&mut *self.buffer.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut buffer = std::mem::take(&mut *self.buffer.lock());
         buffer.clear();
         let written = encode(&batch, &mut buffer);
         let result = match batch.file.write_at(batch.base, &buffer) {
@@ -370,7 +364,7 @@ impl Shared {
             Err(error) => Err(failure("writing", &batch.path, &error)),
         };
         if buffer.capacity() <= KEEP_BUFFER_BYTES {
-            *self.buffer.lock().unwrap_or_else(PoisonError::into_inner) = buffer;
+            *self.buffer.lock() = buffer;
         }
         let (number, file, path) = (batch.number, batch.file.clone(), batch.path.clone());
         let done = result.is_ok();
@@ -380,7 +374,7 @@ impl Shared {
 
     fn sync_batch(&self, batch: WrittenBatch) {
         let started = Instant::now();
-        let stall = *self.stalled_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let stall = *self.stalled_until.lock();
         if let Some(left) = stall.and_then(|until| until.checked_duration_since(started)) {
             thread::sleep(left);
         }

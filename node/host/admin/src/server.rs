@@ -5,8 +5,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http::Request;
@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use rung_proto::{Code, Failure};
 use rung_runtime::{Task, TaskSet, spawn};
 use serde::{Deserialize, Serialize};
@@ -201,7 +202,7 @@ impl Shared {
 
     /// Uses the sessions. A panic cannot leave them half changed.
     pub fn with_sessions<T>(&self, use_them: impl FnOnce(&mut Sessions) -> T) -> T {
-        let mut sessions = self.sessions.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut sessions = self.sessions.lock();
         use_them(&mut sessions)
     }
 }

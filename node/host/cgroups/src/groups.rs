@@ -3,15 +3,16 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_sched::blocking;
 use serde::{Deserialize, Serialize};
 
 use crate::hierarchy::{CONTROLLERS, Version};
 use crate::limits::{self, Cause, Limit};
-use crate::{MEMBERS, MIB, ResourceLimits, counter, lock, number, read, remove, write};
+use crate::{MEMBERS, MIB, ResourceLimits, counter, number, read, remove, write};
 
 /// A cgroup in the hierarchy of one controller.
 #[derive(Clone, Debug)]
@@ -89,11 +90,11 @@ impl Groups {
 
     /// A warning for each limit that the processes run without.
     pub fn unenforced(&self) -> Vec<String> {
-        lock(&self.state).unenforced.clone()
+        self.state.lock().unenforced.clone()
     }
 
     pub(crate) fn limits(&self) -> ResourceLimits {
-        lock(&self.state).limits
+        self.state.lock().limits
     }
 
     /// Replaces the limits, and retries those that could not be set. Blocks.
@@ -103,7 +104,7 @@ impl Groups {
             return;
         }
         // First, because a lower limit can kill processes while it is written.
-        lock(&self.state).limits = limits;
+        self.state.lock().limits = limits;
         let mut unenforced = Vec::new();
         for name in CONTROLLERS {
             let of = |limits| Limit::all(limits).find(|limit| limit.controller() == name);
@@ -117,7 +118,7 @@ impl Groups {
             let write = |it: Cgroup| limit.write(it.version, &it.dir).map_err(Arc::new);
             unenforced.extend(cgroup.clone().and_then(write).err().map(|it| limit.warning(&it)));
         }
-        lock(&self.state).unenforced = unenforced;
+        self.state.lock().unenforced = unenforced;
     }
 
     /// One directory in each hierarchy.
@@ -168,12 +169,12 @@ impl Groups {
                 self.dirs().for_each(remove);
             });
         }
-        lock(&self.state).is_removed = true;
+        self.state.lock().is_removed = true;
     }
 
     /// Whether they were removed, possibly through a record of their paths. Blocks.
     pub(crate) fn is_removed(&self) -> bool {
-        let is_removed = lock(&self.state).is_removed;
+        let is_removed = self.state.lock().is_removed;
         is_removed || self.dirs().next().is_some_and(|dir| !dir.exists())
     }
 
@@ -194,7 +195,7 @@ impl Groups {
         let count = cgroup.counter(file, "oom_kill");
         let own = self.limits().memory_bytes;
         let own = own.filter(|limit| count > 0 && cgroup.has_reached_memory(*limit));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if count > state.kernel_kills {
             state.kills.count += count - state.kernel_kills;
             state.kills.limit = own.map(Limit::MemoryBytes);
@@ -204,7 +205,7 @@ impl Groups {
     }
 
     pub(crate) fn count_kill(&self, limit: Option<Limit>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.kills = OomKills { count: state.kills.count + 1, limit };
     }
 

@@ -11,7 +11,7 @@ use rung_api::soft::LimitStatus;
 use crate::budget::cache_floor;
 use crate::report::Report;
 use crate::victim::{self, Candidate, Victim};
-use crate::{Budget, Cgroups, Limit, MIB, Member, Owner, counter, lock, read};
+use crate::{Budget, Cgroups, Limit, MIB, Member, Owner, counter, read};
 
 /// How fast a process can fill memory. The next poll precedes the earliest possible shortage.
 const BYTES_PER_MILLISECOND: u64 = 2 * MIB;
@@ -58,7 +58,7 @@ impl Guard {
 
     /// Returns the delay until the next call. Blocks.
     pub fn poll(&mut self) -> Duration {
-        let members = lock(&self.cgroups.members).clone();
+        let members = self.cgroups.members.lock().clone();
         let members: Vec<&Member> = members.iter().map(|member| &**member).collect();
         if self.sampled.elapsed() >= SAMPLE_INTERVAL {
             self.sample(&members);
@@ -140,7 +140,7 @@ impl Guard {
             }
             if is_removed {
                 self.history.remove(id);
-                lock(&self.cgroups.members).retain(|member| member.id != *id);
+                self.cgroups.members.lock().retain(|member| member.id != *id);
             }
         }
         self.report.tasks(&tasks);

@@ -15,10 +15,11 @@ mod victim;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, fs, io};
 
+use parking_lot::Mutex;
 pub use rung_bundle::ResourceLimits;
 use rung_sched::blocking;
 
@@ -164,7 +165,7 @@ impl Cgroups {
             groups.set_limits(limits);
             if budget.is_some() {
                 let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-                lock(&self.members).push(Arc::new(Member { id, owner, groups: groups.clone() }));
+                self.members.lock().push(Arc::new(Member { id, owner, groups: groups.clone() }));
             }
             groups
         })
@@ -174,7 +175,7 @@ impl Cgroups {
     pub fn limit_database(&self, name: &str, limits: ResourceLimits) {
         let owner = Owner::Database(name.to_owned());
         let servers: Vec<_> =
-            lock(&self.members).iter().filter(|it| it.owner == owner).cloned().collect();
+            self.members.lock().iter().filter(|it| it.owner == owner).cloned().collect();
         for server in servers.iter().filter(|it| !it.groups.is_removed()) {
             server.groups.set_limits(limits);
         }
@@ -284,10 +285,6 @@ fn remove_with_children(dir: &Path) {
         let _ = fs::remove_dir(child.path());
     }
     let _ = fs::remove_dir(dir);
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The value of a file with one number. `None` also for `max`.

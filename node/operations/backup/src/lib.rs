@@ -22,10 +22,11 @@ mod watermarks;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rung_admin::{Answer, RoleRequest};
 use rung_api::Finding;
 use rung_control_plane::{State, View};
@@ -120,13 +121,13 @@ impl Backups {
     /// Changes when a trial restore finds a store's backup damaged. Its uploaders then take new
     /// base backups.
     pub fn repairs(&self, store: &str) -> watch::Receiver<()> {
-        let mut repairs = self.repairs.write().unwrap_or_else(PoisonError::into_inner);
+        let mut repairs = self.repairs.write();
         repairs.retain(|_, sender| !sender.is_closed());
         repairs.entry(store.to_owned()).or_default().subscribe()
     }
 
     fn request_repair(&self, store: &str) {
-        let repairs = self.repairs.read().unwrap_or_else(PoisonError::into_inner);
+        let repairs = self.repairs.read();
         if let Some(sender) = repairs.get(store) {
             sender.send_replace(());
         }
@@ -144,11 +145,11 @@ impl Backups {
     }
 
     pub fn register(&self, kind: StoreKind, restorer: Arc<dyn StoreRestore>) {
-        self.restorers.write().unwrap_or_else(PoisonError::into_inner).insert(kind, restorer);
+        self.restorers.write().insert(kind, restorer);
     }
 
     fn restorer(&self, kind: StoreKind) -> Result<Arc<dyn StoreRestore>, Failure> {
-        let restorers = self.restorers.read().unwrap_or_else(PoisonError::into_inner);
+        let restorers = self.restorers.read();
         restorers.get(&kind).cloned().ok_or_else(|| {
             Failure::new(Code::Internal, format!("this node cannot restore a store of {kind:?}"))
         })

@@ -1,9 +1,10 @@
 //! Queues spans, and exports spans and metrics in batches.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::client::{Client, ExportError};
@@ -66,10 +67,6 @@ impl Exporter {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// `None` if traces are not exported.
     pub fn sampler(&self) -> Option<Sampler> {
         self.traces.as_ref().map(|_| self.config.sampler)
@@ -81,7 +78,7 @@ impl Exporter {
     }
 
     pub fn report(&self) -> Report {
-        self.state().report.clone()
+        self.state.lock().report.clone()
     }
 
     /// Queues a span, or counts it as dropped. It never waits for the collector.
@@ -90,7 +87,7 @@ impl Exporter {
             return;
         }
         let encoded = span.encode();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.queue.len() >= self.config.queue_spans {
             state.report.spans_dropped += 1;
             return;
@@ -103,7 +100,7 @@ impl Exporter {
 
     /// Waits until a batch is full, or the batch delay has passed.
     pub async fn batch_due(&self) {
-        if self.state().queue.len() < self.config.batch_spans {
+        if self.state.lock().queue.len() < self.config.batch_spans {
             let _ =
                 tokio::time::timeout(self.config.batch_delay, self.batch_is_full.notified()).await;
         }
@@ -128,7 +125,7 @@ impl Exporter {
     }
 
     fn take_batch(&self) -> Vec<Vec<u8>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let count = state.queue.len().min(self.config.batch_spans);
         state.queue.drain(..count).collect()
     }
@@ -158,7 +155,7 @@ impl Exporter {
         count: impl FnOnce(&mut Report),
     ) {
         let url = &client.destination.endpoint.0;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         count(&mut state.report);
         let previous = match &result {
             Ok(()) => state.report.errors.remove(signal),

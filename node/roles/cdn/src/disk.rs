@@ -15,10 +15,11 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rustix::process::{Resource, getrlimit};
 
 pub use self::format::parse_any;
@@ -112,17 +113,9 @@ impl Disk {
         Ok((disk, position))
     }
 
-    fn index(&self) -> RwLockReadGuard<'_, Index> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes the index, and deletes the files that have left it.
     fn change<T>(&self, change: impl FnOnce(&mut Index) -> T) -> T {
-        let mut index = self.index_mut();
+        let mut index = self.index.write();
         let result = change(&mut index);
         for id in index.take_removed() {
             self.open_files.remove(&id);
@@ -160,7 +153,7 @@ impl Disk {
         matches: impl Fn(&Object) -> bool,
     ) -> Result<Option<Arc<Object>>, Turn> {
         let is_written = |object: &Object| object.disk_body().is_some_and(|it| it.is_written());
-        let found = self.index().find(key, |object| is_written(object) && matches(object));
+        let found = self.index.read().find(key, |object| is_written(object) && matches(object));
         if found.is_none() || self.caught_up.is_open() {
             return Ok(found);
         }
@@ -168,11 +161,11 @@ impl Disk {
     }
 
     pub fn knows(&self, key: &[u8]) -> bool {
-        self.index().find(key, |_| true).is_some()
+        self.index.read().find(key, |_| true).is_some()
     }
 
     pub fn contains(&self, key: &[u8], object: &Object) -> bool {
-        self.index().find(key, |stored| std::ptr::eq(stored, object)).is_some()
+        self.index.read().find(key, |stored| std::ptr::eq(stored, object)).is_some()
     }
 
     /// Writes a response that is in memory, unless the disk is full or cannot keep up.
@@ -218,12 +211,12 @@ impl Disk {
     }
 
     pub fn each(&self, visit: impl FnMut(&[u8], &Arc<Object>)) {
-        self.index().each(visit);
+        self.index.read().each(visit);
     }
 
     /// Removes a response whose file cannot be used.
     fn discard(&self, id: u64, error: &io::Error) {
-        if self.index().has(id) {
+        if self.index.read().has(id) {
             self.report(error);
             self.change(|index| index.remove(id));
         }
@@ -256,7 +249,7 @@ impl Disk {
     }
 
     pub fn add_counts(&self, counts: &mut Counts) {
-        let index = self.index();
+        let index = self.index.read();
         counts.disk_stored = index.len() as u64;
         counts.disk_bytes = index.stored_bytes();
         counts.disk_limit_bytes = self.limit.load(Relaxed);

@@ -4,11 +4,12 @@ use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::body::Body;
 
@@ -175,12 +176,8 @@ impl LiveBody {
         Arc::new(LiveBody { length, started, state: Mutex::new(state) })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn set_mode(&self, mode: Mode) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.mode = mode;
         state.trim();
         state.wake_consumers();
@@ -188,7 +185,7 @@ impl LiveBody {
 
     /// Whether a new client that starts at `offset` would get its first byte soon.
     pub fn arrives_soon(&self, offset: u64) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let per_ms = state.received / (self.started.elapsed().as_millis() as u64).max(1);
         let ahead = READ_AHEAD.max(per_ms.saturating_mul(MAX_RANGE_WAIT.as_millis() as u64));
         state.phase != Phase::Failed
@@ -199,7 +196,7 @@ impl LiveBody {
     /// Starts to read `range`, whose end is `u64::MAX` if the length is unknown. Returns `None`
     /// if relayed bytes have been dropped.
     pub fn reader(self: &Arc<Self>, range: Range<u64>) -> Option<LiveReader> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.written < state.memory_start() {
             return None;
         }
@@ -211,7 +208,7 @@ impl LiveBody {
 
     /// Ready when the producer may push more.
     pub fn poll_space(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.has_space() {
             return Poll::Ready(());
         }
@@ -221,7 +218,7 @@ impl LiveBody {
 
     /// Appends `data`. Returns false if neither the cache nor a client needs the rest.
     pub fn push(&self, data: &[u8]) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.tail.extend_from_slice(data);
         state.received += data.len() as u64;
         state.last_received = Instant::now();
@@ -235,7 +232,7 @@ impl LiveBody {
 
     /// Marks the body as complete. Returns it if it is stored in memory.
     pub fn complete(&self) -> Option<Bytes> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.seal_tail();
         state.phase = Phase::Complete;
         state.wake_consumers();
@@ -251,13 +248,13 @@ impl LiveBody {
 
     /// Readers get an error when they reach the missing bytes.
     pub fn fail(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.phase = Phase::Failed;
         state.wake_consumers();
     }
 
     pub fn poll_batch(&self, cx: &mut Context<'_>) -> Poll<Batch> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let unwritten = state.tail_start() - state.written;
         if state.phase == Phase::Failed || state.mode != Mode::Disk {
             Poll::Ready(Batch::Abort)
@@ -273,7 +270,7 @@ impl LiveBody {
 
     /// Records that the first `bytes` of the body are in `file`.
     pub fn written(&self, file: Arc<File>, bytes: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.file = Some(file);
         state.written = bytes;
         state.trim();
@@ -295,7 +292,7 @@ impl LiveReader {
             return Poll::Ready(Ok(None));
         }
         let cut_off = || Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
-        let mut state = self.body.state();
+        let mut state = self.body.state.lock();
         if self.range.start < state.received {
             let Some((piece, end)) = state.piece(&self.range) else { return cut_off() };
             self.range.start = end;
@@ -316,7 +313,7 @@ impl LiveReader {
 
 impl Drop for LiveReader {
     fn drop(&mut self) {
-        let mut state = self.body.state();
+        let mut state = self.body.state.lock();
         state.readers.remove(&self.id);
         state.trim();
     }

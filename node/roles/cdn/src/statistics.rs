@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// How one stored response was used, also before it was fetched anew.
 #[derive(Debug, Default)]
@@ -108,7 +109,7 @@ pub struct Totals {
 
 impl Totals {
     pub fn declined(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.declined.lock().unwrap_or_else(PoisonError::into_inner)
+        self.declined.lock()
     }
 
     pub fn read(&self, stored_bytes: u64, stored: u64) -> Counts {

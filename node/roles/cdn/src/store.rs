@@ -5,9 +5,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::RandomState;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
@@ -83,22 +84,18 @@ impl Store {
         Store { pages, disk: OnceLock::new(), changes: Mutex::default() }
     }
 
-    fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn disk(&self) -> Option<&Arc<Disk>> {
         self.disk.get()
     }
 
     /// Starts to record the changes that [`Store::attach`] applies to the disk tier.
     pub fn expect_disk(&self) {
-        self.changes().missed.get_or_insert_default();
+        self.changes.lock().missed.get_or_insert_default();
     }
 
     /// Adds the disk tier, or continues without one.
     pub fn attach(&self, disk: Option<Arc<Disk>>) {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         let missed = changes.missed.take().unwrap_or_default();
         let Some(disk) = disk else { return };
         disk.purge(|key, _| missed.len() >= MAX_MISSED || missed.contains(key));
@@ -122,12 +119,12 @@ impl Store {
         key: &[u8],
         matches: impl Fn(&Object) -> bool,
     ) -> Option<Arc<Object>> {
-        self.changes().filling.get(key)?.iter().find(|object| matches(object)).cloned()
+        self.changes.lock().filling.get(key)?.iter().find(|object| matches(object)).cloned()
     }
 
     /// Whether a response for `key` may be stored anywhere.
     pub fn knows(&self, key: &[u8]) -> bool {
-        let changes = self.changes();
+        let changes = self.changes.lock();
         changes.missed.is_some()
             || changes.filling.contains_key(key)
             || self.pages.contains_key(key)
@@ -143,7 +140,7 @@ impl Store {
 
     /// What must still be the same when a response is stored that is asked for now.
     pub fn epoch(&self) -> u64 {
-        self.changes().epoch
+        self.changes.lock().epoch
     }
 
     /// Registers a response whose body is about to arrive. Returns false if it was requested
@@ -155,7 +152,7 @@ impl Store {
         epoch: u64,
         is_usable: impl Fn(&Object) -> bool,
     ) -> bool {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         if changes.epoch != epoch {
             return false;
         }
@@ -171,13 +168,13 @@ impl Store {
 
     /// Ends a fill without storing it.
     pub fn abandon(&self, key: &[u8], filling: &Arc<Object>) {
-        self.changes().unregister(key, filling);
+        self.changes.lock().unregister(key, filling);
     }
 
     /// Stores a fill whose body is in memory.
     pub fn finish_in_memory(&self, key: &[u8], filling: &Arc<Object>, body: Bytes) {
         let object = Arc::new(filling.with_content(Content::Memory(body)));
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         if changes.unregister(key, filling) {
             self.put(&mut changes, key, object);
         }
@@ -185,7 +182,7 @@ impl Store {
 
     /// Stores a fill whose body is in a file, which `commit` adds to the disk tier.
     pub fn finish_on_disk(&self, key: &[u8], filling: &Arc<Object>, commit: impl FnOnce()) {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         if changes.unregister(key, filling) {
             commit();
             self.remove_from_memory(key, &filling.variant);
@@ -194,7 +191,7 @@ impl Store {
 
     /// Stores a response that was revalidated.
     pub fn refresh(&self, key: &[u8], object: Arc<Object>, epoch: u64) {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         if changes.epoch != epoch {
             return;
         }
@@ -209,7 +206,7 @@ impl Store {
 
     /// Copies a response from disk to memory, unless it has been removed meanwhile.
     pub fn promote(&self, key: &[u8], on_disk: &Object, body: Bytes) {
-        let _changes = self.changes();
+        let _changes = self.changes.lock();
         if self.disk().is_some_and(|disk| disk.contains(key, on_disk)) {
             self.insert(key, Arc::new(on_disk.with_content(Content::Memory(body))));
         }
@@ -271,14 +268,14 @@ impl Store {
 
     /// Removes a variant for which the app has sent a newer response.
     pub fn supersede(&self, key: &[u8], variant: &Variant) {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         self.remove_from_memory(key, variant);
         self.remove_from_disk(&mut changes, key, |object| object.variant == *variant);
     }
 
     /// Notes that responses of a URL are for one request only.
     pub fn pass(&self, key: &[u8]) {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         if !matches!(self.pages.peek(key), Some(Page::Passing)) {
             self.pages.insert(key.into(), Page::Passing);
             self.remove_from_disk(&mut changes, key, |_| true);
@@ -286,7 +283,7 @@ impl Store {
     }
 
     pub fn remove(&self, key: &[u8]) {
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         changes.epoch += 1;
         changes.filling.remove(key);
         self.pages.remove(key);
@@ -296,7 +293,7 @@ impl Store {
     /// Removes what `goes` names; how many URLs that were.
     pub fn purge(&self, goes: impl Fn(&[u8], &Page) -> bool) -> u64 {
         let alone = |object: &Arc<Object>| Page::Objects([Arc::clone(object)].into());
-        let mut changes = self.changes();
+        let mut changes = self.changes.lock();
         changes.epoch += 1;
         changes.filling.retain(|key, objects| {
             objects.retain(|object| !goes(key, &alone(object)));

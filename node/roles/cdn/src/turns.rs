@@ -1,10 +1,11 @@
 //! One fetch for many who miss the same.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// What is being fetched.
@@ -86,7 +87,7 @@ pub struct Mine {
 impl Turns {
     /// The turn to fetch `key`, or that of the request that has it.
     pub fn take(self: &Arc<Self>, key: &[u8]) -> Result<Mine, Turn> {
-        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.0.lock();
         if let Some(other) = running.get(key) {
             return Err(Turn(other.clone(), None));
         }
@@ -98,7 +99,7 @@ impl Turns {
 
 impl Drop for Mine {
     fn drop(&mut self) {
-        self.turns.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.turns.0.lock().remove(&self.key);
     }
 }
 

@@ -2,9 +2,10 @@
 //! address, and strangers cannot keep the places from others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -37,10 +38,6 @@ impl Unfinished {
         Arc::new(Self { limit, inner: Mutex::default(), left: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for a place: until somebody has proved who it is or has gone, or until
     /// the one who is at it for longest has had its time.
     pub async fn enter(self: &Arc<Self>) -> Entry {
@@ -57,7 +54,7 @@ impl Unfinished {
     /// A place, or when the oldest one may be taken.
     fn try_enter(self: &Arc<Self>) -> Result<Entry, Instant> {
         let now = Instant::now();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.there.len() >= self.limit
             && let Some(oldest) = inner.there.first_entry()
         {
@@ -86,7 +83,7 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.places.lock().there.remove(&self.number);
+        self.places.inner.lock().there.remove(&self.number);
         self.places.left.notify_one();
     }
 }
@@ -128,9 +125,9 @@ mod tests {
             );
             // Its place is another's already.
             drop(oldest);
-            assert_eq!(places.lock().there.len(), 2);
+            assert_eq!(places.inner.lock().there.len(), 2);
             drop((second, third));
-            assert!(places.lock().there.is_empty());
+            assert!(places.inner.lock().there.is_empty());
         });
     }
 }

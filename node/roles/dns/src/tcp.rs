@@ -4,10 +4,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -69,7 +70,7 @@ struct Admitted {
 
 impl Admitted {
     fn new(shared: &Arc<Shared>, open: &Arc<Open>, client: IpAddr) -> Option<Self> {
-        let mut counts = open.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = open.0.lock();
         let total: usize = counts.values().sum();
         let own = counts.get(&client).copied().unwrap_or(0);
         let limits = &shared.limits;
@@ -88,7 +89,7 @@ impl Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let mut counts = self.open.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.open.0.lock();
         if let Some(own) = counts.get_mut(&self.client) {
             *own -= 1;
             if *own == 0 {

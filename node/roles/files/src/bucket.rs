@@ -17,7 +17,7 @@ use tracing::Instrument;
 use crate::blob::reader::ObjectContent;
 use crate::files::Files;
 use crate::protocol::{Mutation, NewContent, Query, Refusal, Request, Response, expect_response};
-use crate::state::{BucketState, lock};
+use crate::state::BucketState;
 
 const MAX_ETAG_BYTES: usize = 128;
 /// The slowest rate at which a new voter is expected to fetch a staged blob.
@@ -106,7 +106,7 @@ impl BucketState {
         }
         let response = reply?;
         for (blob, _) in &content.blobs {
-            lock(&self.staged).remove(&blob.id);
+            self.staged.lock().remove(&blob.id);
         }
         Ok(response)
     }

@@ -1,16 +1,17 @@
 //! Routes queries and mutations to a replica, and retries them through a failover.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_bucket::BucketError;
 use rung_proto::{NodeId, encoding};
 use rung_transport::{CallError, Lane};
 use tokio::time::{Instant, sleep};
 
 use crate::protocol::{Mutation, Query, Refusal, Reply, Request, RequestId, Response};
-use crate::state::{BucketState, lock};
+use crate::state::BucketState;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A follower that needs longer has fallen behind, and the primary is queried.
@@ -33,7 +34,7 @@ impl Session {
     }
 
     fn begin(&self) -> Unfinished<'_> {
-        let (last, unfinished) = &mut *lock(&self.numbers);
+        let (last, unfinished) = &mut *self.numbers.lock();
         *last += 1;
         let floor = unfinished.first().copied().unwrap_or(*last);
         unfinished.insert(*last);
@@ -43,7 +44,7 @@ impl Session {
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
-        lock(&self.0.numbers).1.remove(&self.1.number);
+        self.0.numbers.lock().1.remove(&self.1.number);
     }
 }
 

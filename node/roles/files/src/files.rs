@@ -24,7 +24,7 @@ use crate::bucket::ReplicatedBucket;
 use crate::config::{BucketSettings, FilesConfig};
 use crate::protocol::{Envelope, Refusal, Reply, Request, Transfer};
 use crate::replica;
-use crate::state::{BucketState, Node, lock};
+use crate::state::{BucketState, Node};
 
 type Buckets = BTreeMap<String, Arc<BucketState>>;
 
@@ -49,7 +49,7 @@ impl Files {
             });
             for (app, settings) in wanted {
                 if let Some(state) = buckets.get(&app) {
-                    *lock(&state.settings) = settings;
+                    *state.settings.lock() = settings;
                 } else {
                     let state = BucketState::new(Arc::clone(&self.node), &app, settings);
                     buckets.insert(app, Arc::new(state));

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::blob::reader::FetchError;
 use crate::meta::{self, Counters, StoredBlob};
 use crate::server::{read_at, read_local};
-use crate::state::{BucketState, lock};
+use crate::state::BucketState;
 use backlog::Backlog;
 use collect::Collector;
 pub(crate) use collect::release;
@@ -183,7 +183,7 @@ impl ReplicaActor {
         self.active_since.elapsed() >= GRACE
             && self.backlog.len() == 0
             && self.horizon.as_ref().is_some_and(|horizon| horizon.current >= self.counters.newest)
-            && lock(&self.state.store.receiving).is_empty()
+            && self.state.store.receiving.lock().is_empty()
     }
 
     fn poll_interval(&self) -> Duration {
@@ -307,7 +307,7 @@ impl ReplicaActor {
             self.problems.fetch = None;
         }
         let Problems { scan, fetch, collect } = &self.problems;
-        let (usage, before) = (*lock(&self.state.store.usage), self.status.borrow().clone());
+        let (usage, before) = (*self.state.store.usage.lock(), self.status.borrow().clone());
         let pending = self.backlog.first_pending().map_or(u64::MAX, |sequence| sequence - 1);
         let horizon = self.horizon.as_ref();
         let in_transit = horizon.map_or(0, |horizon| self.backlog.pending_after(horizon.current));

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_proto::{NodeId, encoding};
 use rung_shard::{Shard, ShardPlace};
 pub(crate) use rung_system::now_ms;
@@ -84,7 +85,7 @@ impl BucketState {
     }
 
     pub fn settings(&self) -> BucketSettings {
-        lock(&self.settings).clone()
+        self.settings.lock().clone()
     }
 
     /// Reads the bucket's placement, if the directory has it.
@@ -99,7 +100,7 @@ impl BucketState {
     }
 
     pub fn is_current(&self, shard: &Shard) -> bool {
-        shard.group().id() == lock(&self.settings).group
+        shard.group().id() == self.settings.lock().group
     }
 
     /// Whether a node is up and has a replica that serves reads. A witness does not.
@@ -130,8 +131,4 @@ pub(crate) fn members(shard: &Shard) -> Members {
     let status = shard.group().status();
     let status = status.borrow();
     Members { voters: status.voters.clone(), learners: status.learners.clone() }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,10 +9,11 @@
 
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_budget::{Permit, Tenant, min_free};
 use rung_net::Stream;
 use tokio::net::TcpStream;
@@ -133,7 +134,7 @@ impl ConnectionSlot {
 
     /// `client` is absent if the peer is a trusted proxy.
     fn charge(&self, app: &App, client: Option<IpAddr>) -> Result<(), ErrorPage> {
-        let mut charge = self.charge.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut charge = self.charge.lock();
         if charge.as_ref().is_none_or(|charge| charge.tenant != app.tenant) {
             let new = self.new_charge(app, client);
             *charge = Some(new.inspect_err(|_| self.must_close.store(true, Relaxed))?);

@@ -5,11 +5,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_budget::Usage;
 use rung_proto::{InstanceId, NodeId};
 use rung_transport::Mesh;
@@ -101,15 +102,11 @@ impl Balancer {
                 .spawn(move || run_thread(worker, doors, tls, incoming, &failed))
                 .map_err(LbError::Thread)?;
             balancer.threads.push(commands);
-            balancer.handles().push(handle);
+            balancer.handles.lock().push(handle);
         }
         tracing::info!(role = "lb", %http_address, ?https_address, threads,
             "the load balancer is listening");
         Ok(balancer)
-    }
-
-    fn handles(&self) -> std::sync::MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Where it listens for HTTP; tells the port where 0 was asked for.
@@ -255,7 +252,7 @@ impl Balancer {
         while self.shared.active.load(Relaxed) > 0 && Instant::now() < end {
             tokio::time::sleep(DRAIN_LOOK).await;
         }
-        let handles = std::mem::take(&mut *self.handles());
+        let handles = std::mem::take(&mut *self.handles.lock());
         drop(self);
         // Threads end at once; the last one lets go of the access log.
         let joined = tokio::task::spawn_blocking(move || {

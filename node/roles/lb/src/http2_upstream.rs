@@ -9,7 +9,7 @@ mod response;
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::client::SendRequest;
 use http::HeaderMap;
+use parking_lot::Mutex;
 use rung_net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
@@ -112,7 +113,7 @@ impl Http2Upstream {
     }
 
     fn refusal(&self) -> Option<NotForwarded> {
-        *self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.refusal.lock()
     }
 
     fn refusal_or_default(&self) -> NotForwarded {
@@ -203,7 +204,7 @@ impl Observed {
         if let Poll::Ready(Err(error)) = &polled
             && let Some(why) = nothing_was_forwarded(error)
         {
-            *self.refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+            *self.refusal.lock() = Some(why);
         }
         polled
     }

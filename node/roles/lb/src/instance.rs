@@ -1,10 +1,11 @@
 //! One instance as all threads see it: its load, its health, its counters and
 //! each thread's idle connections to it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rung_proto::{InstanceId, NodeId};
 
 use crate::config::HealthConfig;
@@ -129,7 +130,7 @@ impl Instance {
 
     /// An idle connection of that thread, the one used last.
     pub fn take_idle(&self, thread: usize) -> Option<Idle> {
-        self.idle[thread].lock().unwrap_or_else(PoisonError::into_inner).pop()
+        self.idle[thread].lock().pop()
     }
 
     /// Keeps a connection for the next request.
@@ -137,7 +138,7 @@ impl Instance {
         if self.retired.load(Relaxed) || self.avoided.load(Relaxed) {
             return;
         }
-        let mut kept = self.idle[thread].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.idle[thread].lock();
         if kept.len() < most {
             kept.push(idle);
         }
@@ -145,11 +146,11 @@ impl Instance {
 
     /// Closes that thread's idle connections that `keep` does not want.
     pub fn prune_idle(&self, thread: usize, keep: impl FnMut(&mut Idle) -> bool) {
-        self.idle[thread].lock().unwrap_or_else(PoisonError::into_inner).retain_mut(keep);
+        self.idle[thread].lock().retain_mut(keep);
     }
 
     pub fn idle_count(&self) -> usize {
-        self.idle.iter().map(|idle| idle.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
+        self.idle.iter().map(|idle| idle.lock().len()).sum()
     }
 }
 

@@ -215,7 +215,7 @@ pub(crate) fn log(
         user_agent: request.named(b"user-agent").unwrap_or_default(),
         problem: record.problem,
     };
-    worker.log.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(&entry, sender);
+    worker.log.lock().push(&entry, sender);
 }
 
 /// Tells what was done for a request that is traced.

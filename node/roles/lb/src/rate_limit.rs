@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::table::RateLimit;
 
@@ -73,7 +74,7 @@ impl RateLimiter {
     pub fn admit(&self, client: IpAddr, now_ms: u64) -> Result<(), u32> {
         let key = client_key(client);
         let shard = &self.shards[self.hasher.hash_one(key) as usize % SHARDS];
-        let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = shard.lock();
         if shard.buckets.len() >= ADDRESSES && !shard.buckets.contains_key(&key) {
             shard.make_room(&self.limit, now_ms);
         }
@@ -149,8 +150,7 @@ mod tests {
         for address in 0..400_000_u32 {
             assert!(limiter.admit(IpAddr::V4(address.into()), 0).is_ok());
         }
-        let kept: usize =
-            limiter.shards.iter().map(|shard| shard.lock().unwrap().buckets.len()).sum();
+        let kept: usize = limiter.shards.iter().map(|shard| shard.lock().buckets.len()).sum();
         assert!(kept <= SHARDS * ADDRESSES);
     }
 }

@@ -1,9 +1,10 @@
 //! Applies the [`Trials`] of a watched rollout to requests.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::MutexGuard;
 use rung_proto::trials::{Arm, Trials};
 
 use crate::forwarding::{Forwarding, Record};
@@ -12,7 +13,7 @@ use crate::overload::{Admitted, Slot};
 use crate::route::App;
 
 fn trials(app: &App) -> MutexGuard<'_, Trials> {
-    app.lasting.trials.lock().unwrap_or_else(PoisonError::into_inner)
+    app.lasting.trials.lock()
 }
 
 impl Forwarding<'_> {

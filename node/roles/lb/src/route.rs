@@ -1,10 +1,11 @@
 //! From host and path to an app.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_budget::Tenant;
 use rung_proto::InstanceId;
 use rung_proto::trials::Trials;

@@ -1,11 +1,12 @@
 //! What all threads of a balancer share, and what each has of its own.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rung_budget::{Budget, Tenant};
 use rung_proto::{InstanceId, NodeId};
 use rung_transport::{Mesh, SpareConnection};
@@ -189,16 +190,12 @@ impl Shared {
         }
     }
 
-    fn lasting(&self) -> std::sync::MutexGuard<'_, Lasting> {
-        self.lasting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Routes by `table` from now on. The instances that get no new requests
     /// any more.
     pub fn replace_table(&self, table: &RoutingTable) -> Vec<Arc<Instance>> {
         let now_ms = self.ms(Instant::now());
         let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let mut lasting = self.lasting();
+        let mut lasting = self.lasting.lock();
         let mut apps = Vec::with_capacity(table.apps.len());
         let mut named = Vec::new();
         let mut retired = lasting.drop_moved(table);
@@ -297,7 +294,7 @@ impl Shared {
 
     /// Sends nothing to `node`, and takes back what waits there, while `avoid`.
     pub fn avoid_node(&self, node: NodeId, avoid: bool) {
-        let mut lasting = self.lasting();
+        let mut lasting = self.lasting.lock();
         lasting.avoided.entry(node).or_default().store(avoid, Relaxed);
         let there: Vec<_> = lasting
             .instances
@@ -317,7 +314,7 @@ impl Shared {
     }
 
     pub fn in_flight(&self, id: InstanceId) -> usize {
-        let lasting = self.lasting();
+        let lasting = self.lasting.lock();
         let known = lasting.instances.get(&id).map(|(_, instance)| instance);
         let former = lasting.former.iter().filter(|instance| instance.id == id);
         known.into_iter().chain(former).map(|instance| instance.in_flight.load(Relaxed)).sum()
@@ -325,13 +322,13 @@ impl Shared {
 
     /// Every instance that is known, also those that are draining.
     pub fn instances(&self) -> Vec<Arc<Instance>> {
-        self.lasting().instances.values().map(|(_, instance)| instance.clone()).collect()
+        self.lasting.lock().instances.values().map(|(_, instance)| instance.clone()).collect()
     }
 
     pub fn metrics(&self) -> LbMetrics {
         let now_ms = self.ms(Instant::now());
         let totals = &self.totals;
-        let mut lasting = self.lasting();
+        let mut lasting = self.lasting.lock();
         lasting.releases.expire(now_ms);
         let mut apps: Vec<_> = lasting
             .apps

@@ -1,8 +1,8 @@
 //! A data-plane thread: its listeners, its connections and its upkeep.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -207,7 +207,7 @@ async fn accept(
 
 fn hand_over_log(worker: &Worker) {
     if let Some(sender) = &worker.shared.log {
-        worker.log.lock().unwrap_or_else(PoisonError::into_inner).hand_over(sender);
+        worker.log.lock().hand_over(sender);
     }
 }
 

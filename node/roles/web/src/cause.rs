@@ -2,7 +2,9 @@
 //! last one: runtimes print where they were afterwards, servers that they shut down.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Lines that are kept of each start, and characters of each.
 const LINES: usize = 20;
@@ -93,28 +95,28 @@ pub(crate) struct LastWords(Arc<Mutex<Starts>>);
 
 impl LastWords {
     pub fn add<'a>(&self, lines: impl Iterator<Item = &'a str>) {
-        let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut starts = self.0.lock();
         lines.for_each(|line| starts.present.add(line));
     }
 
     /// The process is gone; what follows belongs to another start.
     pub fn end(&self) {
-        let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut starts = self.0.lock();
         starts.failed = Some(std::mem::take(&mut starts.present));
     }
 
     pub fn clear(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Starts::default();
+        *self.0.lock() = Starts::default();
     }
 
     /// The instance is healthy: failures of before explain nothing any more.
     pub fn forget_failure(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).failed = None;
+        self.0.lock().failed = None;
     }
 
     /// Belongs behind a problem: of the start that failed, or else of the present one.
     pub fn text(&self) -> String {
-        let starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let starts = self.0.lock();
         starts.failed.as_ref().unwrap_or(&starts.present).text()
     }
 }

@@ -10,8 +10,9 @@ use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rung_bundle::Bucket;
 use rung_isolation::directories::{MOUNT_TIMEOUT, MountSpec};
 use rung_proto::{Failure, InstanceId};
@@ -146,11 +147,11 @@ impl Directories {
                 std::future::pending::<()>().await;
             }
         });
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).insert(id, tasks);
+        self.running.lock().insert(id, tasks);
     }
 
     /// Call it when the instance's processes have exited, which closes and uploads their files.
     pub fn stop(&self, id: InstanceId) {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.running.lock().remove(&id);
     }
 }

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 /// The door of one instance.
@@ -95,7 +95,7 @@ impl Gate {
     /// start. An instance that stays silent for longer than a request's `timeout` is hung.
     pub fn is_busy(&self, before: Activity, timeout: Duration, now: Instant) -> bool {
         let Activity { responses, waits } = self.activity();
-        let mut silent = self.silent_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silent = self.silent_since.lock();
         silent.take_if(|(_, earlier)| *earlier != responses);
         let has_request = waits > before.waits || self.relayed.load(Ordering::Relaxed) > 0;
         responses > before.responses

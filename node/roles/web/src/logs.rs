@@ -9,9 +9,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_proto::InstanceId;
 pub(crate) use rung_system::now_ms;
 use serde::{Deserialize, Serialize};
@@ -146,7 +147,7 @@ impl AppLog {
     }
 
     fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         if writer.bytes > 0 && writer.bytes + bytes.len() as u64 > FILE_BYTES {
             for number in (1..FILES).rev() {
                 let from =
@@ -227,7 +228,7 @@ impl Logs {
 
     /// The log of an app whose name is valid, created if need be.
     pub fn open(&self, app: &str) -> io::Result<Arc<AppLog>> {
-        let apps = || self.apps.lock().unwrap_or_else(PoisonError::into_inner);
+        let apps = || self.apps.lock();
         let known = apps().get(app).cloned();
         if let Some(log) = known {
             return Ok(log);

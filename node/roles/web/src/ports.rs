@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, TcpListener};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// How long a port rests after its instance is gone, so that a balancer that did
 /// not hear of it cannot reach another app there.
@@ -60,7 +62,7 @@ pub struct PortLease {
 
 impl PortLease {
     pub fn take(ports: &Arc<Mutex<Ports>>, host: IpAddr) -> Option<Self> {
-        let mut locked = ports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locked = ports.lock();
         let port = locked.take(Instant::now(), |port| is_free(host, port))?;
         Some(Self { port, ports: Arc::clone(ports) })
     }
@@ -68,7 +70,7 @@ impl PortLease {
 
 impl Drop for PortLease {
     fn drop(&mut self) {
-        let mut ports = self.ports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ports = self.ports.lock();
         ports.release(self.port, Instant::now());
     }
 }

@@ -5,9 +5,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rung_bundle::Store;
 use rung_bundle::owners::Ownership;
 use rung_proto::Digest;
@@ -133,7 +134,7 @@ impl Releases {
     }
 
     fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<Use>> {
-        let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut busy = self.busy.lock();
         Arc::clone(busy.entry(digest).or_default())
     }
 

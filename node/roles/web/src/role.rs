@@ -7,10 +7,11 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_bundle::{Owner, Store};
 use rung_isolation::Isolator;
@@ -159,11 +160,11 @@ impl Shared {
     }
 
     pub fn has_passed(&self, digest: Digest) -> bool {
-        self.passed.lock().unwrap_or_else(PoisonError::into_inner).contains(&digest)
+        self.passed.lock().contains(&digest)
     }
 
     pub fn set_passed(&self, digest: Digest) {
-        self.passed.lock().unwrap_or_else(PoisonError::into_inner).insert(digest);
+        self.passed.lock().insert(digest);
     }
 
     pub fn publish(&self, status: InstanceStatus) {
@@ -187,7 +188,7 @@ impl Shared {
 
     /// Removes unpacked releases other than `keep`. Blocks on the disk.
     pub fn collect_releases(&self, keep: &BTreeSet<Digest>, computed: Instant) {
-        self.passed.lock().unwrap_or_else(PoisonError::into_inner).retain(|d| keep.contains(d));
+        self.passed.lock().retain(|d| keep.contains(d));
         if let Err(error) = self.releases.gc(keep, computed) {
             warn!(%error, "old releases could not be removed");
         }

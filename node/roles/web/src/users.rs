@@ -6,9 +6,9 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use rung_bundle::Owner;
 use rung_system::durable;
 use rustix::fs::FlockOperation;
@@ -126,7 +126,7 @@ impl Users {
         };
         let users = Self::open_at(policy, path, claims)?;
         let mark = format!("RUNG_NODE={node_name}");
-        let last: Vec<u32> = users.taken().last.values().copied().collect();
+        let last: Vec<u32> = users.taken.lock().last.values().copied().collect();
         for uid in last {
             if let Some(_claim) = users.claim(uid)? {
                 end_all(uid, |stat| family::environment_has(stat.pid, &mark));
@@ -146,10 +146,6 @@ impl Users {
         };
         let taken = Mutex::new(Taken { last, ..Taken::default() });
         Ok(Self { policy, path, claims, taken, resumed: Condvar::new() })
-    }
-
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// User and group of an app; `None` stands for the node's own.
@@ -178,7 +174,7 @@ impl Users {
     /// Keeps an app that has a user of its own from starting, until [`Users::end`] has
     /// ended everything that runs as that user, which it gives back.
     pub fn suspend(&self, app: &str) -> Option<u32> {
-        let mut taken = self.taken();
+        let mut taken = self.taken.lock();
         let uid = taken.held.get(app)?.uid;
         taken.suspended.insert(app.to_owned());
         Some(uid)
@@ -187,14 +183,14 @@ impl Users {
     /// Ends everything that runs as the user of a suspended app. Blocks for up to 5 seconds.
     pub fn end(&self, app: &str, uid: u32) {
         end_all(uid, |_| true);
-        self.taken().suspended.remove(app);
+        self.taken.lock().suspended.remove(app);
         self.resumed.notify_all();
     }
 
     fn assign(&self, app: &str, range: Range<u32>) -> io::Result<u32> {
         let suspended = |taken: &mut Taken| taken.suspended.contains(app);
-        let waited = self.resumed.wait_timeout_while(self.taken(), 2 * END, suspended);
-        let (mut taken, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
+        self.resumed.wait_while_for(&mut taken, suspended, 2 * END);
         if let Some(claim) = taken.held.get(app) {
             return Ok(claim.uid);
         }
@@ -287,7 +283,7 @@ mod tests {
         let (a, b) = (one.of("a").unwrap(), two.of("b").unwrap());
         assert_ne!(a, b);
         // Like a child process between fork and exec.
-        let _inherited = one.taken().held["a"].lock.try_clone().unwrap();
+        let _inherited = one.taken.lock().held["a"].lock.try_clone().unwrap();
         // A node that was off may find that its app's user has gone to another.
         drop(one);
         assert_eq!(two.of("c").unwrap(), a);

@@ -10,7 +10,9 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockWriteGuard, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use crate::disk::Disk;
 use crate::store::Files;
@@ -79,18 +81,18 @@ impl Checksums {
             damage: OnceLock::new(),
         });
         let main = files.main.canonicalize()?;
-        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = OPEN.lock();
         open.retain(|_, it| it.strong_count() > 0);
         open.insert(main, Arc::downgrade(&checksums));
         Ok(checksums)
     }
 
     pub fn of(main: &Path) -> Option<Arc<Self>> {
-        OPEN.lock().unwrap_or_else(PoisonError::into_inner).get(main)?.upgrade()
+        OPEN.lock().get(main)?.upgrade()
     }
 
     fn lock(&self, area: Area) -> RwLockWriteGuard<'_, Table> {
-        self.tables[area as usize].write().unwrap_or_else(PoisonError::into_inner)
+        self.tables[area as usize].write()
     }
 
     /// The first damage that a read has met.
@@ -128,7 +130,7 @@ impl Checksums {
         read_again: impl FnOnce(&mut [u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let table = &self.tables[area as usize];
-        let expected = || table.read().unwrap_or_else(PoisonError::into_inner).get(slot);
+        let expected = || table.read().get(slot);
         if !self.is_enabled.load(Ordering::Relaxed) || checksum(image) == expected() {
             return Ok(());
         }

@@ -14,8 +14,8 @@
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::mem::size_of;
 use std::ptr;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use rusqlite::{Connection, Error, Result};
 
@@ -82,7 +82,7 @@ pub(crate) fn register_once(
 ) -> Result<String> {
     static REGISTERED: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let name = format!("rung-{kind}-{}", base.unwrap_or("system"));
-    let mut registered = REGISTERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut registered = REGISTERED.lock();
     if !registered.contains(&name) {
         register(base, &name, adapt)?;
         registered.push(name.clone());

@@ -11,7 +11,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use crate::page::{PAGE_BYTES, PENDING_BYTE_PAGE, mask};
 use crate::store::InFlight;
@@ -62,7 +64,7 @@ impl Frozen {
         let run = &mut out[start..];
         self.images.read(first, Place::Main, run)?;
         // A checkpoint that has overwritten what was just read had kept it before.
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         if let Some(why) = &kept.given_up {
             return Err(io::Error::other(why.clone()));
         }
@@ -98,7 +100,7 @@ impl Frozen {
 
     /// Keeps what the checkpoint of this `-wal` will overwrite or cut off.
     fn keep(&self, index: &WalIndex) {
-        let mut kept = self.kept();
+        let mut kept = self.kept.lock();
         if kept.given_up.is_some() {
             return;
         }
@@ -138,10 +140,6 @@ impl Frozen {
             kept.places.extend(pages.iter().copied().zip((first..).map(Image::Kept)));
         }
         Ok(())
-    }
-
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -201,7 +199,7 @@ impl Copies {
             // Should its name survive a crash, the next start removes it.
             path: dir.join(format!("copy-{number}.new")),
         });
-        let mut copies = self.copies();
+        let mut copies = self.copies.lock();
         copies.retain(|copy| copy.strong_count() > 0);
         copies.push(Arc::downgrade(&frozen));
         Ok(frozen)
@@ -209,18 +207,14 @@ impl Copies {
 
     /// To be called before a checkpoint of this `-wal` begins.
     pub fn keep(&self, index: &WalIndex) {
-        self.copies().iter().filter_map(Weak::upgrade).for_each(|copy| copy.keep(index));
+        self.copies.lock().iter().filter_map(Weak::upgrade).for_each(|copy| copy.keep(index));
     }
 
     /// The files will change without notice, or go.
     pub fn give_up(&self, why: &str) {
-        for copy in self.copies().drain(..).filter_map(|copy| copy.upgrade()) {
-            copy.kept().give_up(why);
+        for copy in self.copies.lock().drain(..).filter_map(|copy| copy.upgrade()) {
+            copy.kept.lock().give_up(why);
         }
-    }
-
-    fn copies(&self) -> MutexGuard<'_, Vec<Weak<Frozen>>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

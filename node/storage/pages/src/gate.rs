@@ -1,11 +1,12 @@
 //! The gate: what readers see, which is exactly what the log has committed.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::{Condvar, Mutex};
 use rusqlite::{Connection, ErrorCode, ffi};
 
 use crate::connection::{self, Purpose};
@@ -138,13 +139,13 @@ impl Gate {
     /// Has `end` called before each checkpoint, on its thread: it ends readings that
     /// are kept though nobody reads. [`Gate::is_newest`] is true of none any more then.
     pub fn on_checkpoint(&self, end: impl Fn() + Send + Sync + 'static) {
-        let mut called = self.0.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut called = self.0.checkpointing.lock();
         called.push(Box::new(end));
     }
 
     /// A checkpoint begins: readings that nobody needs end.
     pub(crate) fn end_kept(&self) {
-        let called = self.0.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
+        let called = self.0.checkpointing.lock();
         called.iter().for_each(|end| end());
     }
 
@@ -197,7 +198,7 @@ impl Gate {
     ) -> Result<bool, E> {
         let deadline = Instant::now() + patience;
         loop {
-            let seen = *self.0.ended.lock().unwrap_or_else(PoisonError::into_inner);
+            let seen = *self.0.ended.lock();
             if done()? {
                 return Ok(true);
             }
@@ -205,9 +206,7 @@ impl Gate {
             if left.is_zero() {
                 return Ok(false);
             }
-            let ended = self.0.ended.lock().unwrap_or_else(PoisonError::into_inner);
-            let waited = self.0.changed.wait_timeout_while(ended, left, |ended| *ended == seen);
-            drop(waited.unwrap_or_else(PoisonError::into_inner));
+            self.0.changed.wait_while_for(&mut self.0.ended.lock(), |ended| *ended == seen, left);
         }
     }
 }
@@ -259,7 +258,7 @@ impl Reading {
 impl Drop for Reading {
     fn drop(&mut self) {
         self.gate.readers.fetch_sub(1, Ordering::SeqCst);
-        *self.gate.ended.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *self.gate.ended.lock() += 1;
         self.gate.changed.notify_one();
     }
 }

@@ -1,9 +1,9 @@
 //! A read barrier that concurrent reads share.
 
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rung_consensus::{Group, ReadError};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
@@ -30,7 +30,7 @@ struct Running<'a>(&'a SharedBarrier);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.state().is_running = false;
+        self.0.state.lock().is_running = false;
         self.0.finished.notify_waiters();
     }
 }
@@ -40,13 +40,9 @@ impl SharedBarrier {
         Self { uses_lease, state: Mutex::default(), finished: Notify::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// When the last successful barrier began. Everything committed by then is applied here.
     pub fn confirmed(&self) -> Option<Instant> {
-        self.state().confirmed
+        self.state.lock().confirmed
     }
 
     /// Waits until a barrier that began after `since` has succeeded, and runs it if necessary.
@@ -59,7 +55,7 @@ impl SharedBarrier {
         let _running = loop {
             let finished = pin!(self.finished.notified());
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if state.confirmed > Some(since) {
                     return Ok(());
                 }
@@ -80,7 +76,7 @@ impl SharedBarrier {
             ReadError::NotLeader { .. } | ReadError::NoQuorum(_) => ShardError::NoQuorum,
             ReadError::Stopped(why) => ShardError::Stopped(why),
         })?;
-        self.state().confirmed = Some(began);
+        self.state.lock().confirmed = Some(began);
         Ok(())
     }
 }

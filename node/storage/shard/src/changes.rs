@@ -1,8 +1,9 @@
 //! Which rows a connection changes, as SQLite's update hook tells it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::hooks::Action;
 
@@ -107,15 +108,11 @@ fn row(table: &str, rowid: i64) -> Row {
 }
 
 impl ChangeLog {
-    fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes from now on what this connection changes.
     pub fn install(&self, connection: &mut Connection) -> rusqlite::Result<()> {
         let log = self.clone();
         let note =
-            move |action, _: &str, table: &str, rowid| log.noted().note(action, table, rowid);
+            move |action, _: &str, table: &str, rowid| log.0.lock().note(action, table, rowid);
         connection.update_hook(Some(note))?;
         // It may have noted what another connection has changed.
         self.take(connection);
@@ -124,7 +121,7 @@ impl ChangeLog {
 
     /// What was changed since this was last asked.
     pub fn take(&self, connection: &Connection) -> Changes {
-        let mut noted = self.noted();
+        let mut noted = self.0.lock();
         let total = connection.total_changes();
         // Fewer are counted where a statement has failed in between.
         let misses = total > noted.counted + noted.calls;
@@ -140,13 +137,13 @@ impl ChangeLog {
 
     /// A place in what was noted since it was last taken.
     pub fn mark(&self) -> usize {
-        self.noted().changed.len()
+        self.0.lock().changed.len()
     }
 
     /// The rows that were changed since a mark and were not inserted before, in order;
     /// nothing if that is unknown.
     pub fn since(&self, mark: usize) -> Option<Vec<Row>> {
-        let noted = self.noted();
+        let noted = self.0.lock();
         if noted.is_unknown {
             return None;
         }

@@ -4,9 +4,9 @@
 //! and looks at everything when it is committed.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
@@ -77,13 +77,9 @@ pub(crate) enum Taken {
 }
 
 impl Claims {
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// One more who may claim rows. He must be released.
     pub fn register(&self) -> u64 {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         book.numbers += 1;
         let number = book.numbers;
         book.claimers.insert(number, Claimer::default());
@@ -92,7 +88,7 @@ impl Claims {
 
     /// He claims nothing any more.
     pub fn release(&self, number: u64) {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         book.disown(number);
         book.claimers.remove(&number);
     }
@@ -108,7 +104,7 @@ impl Claims {
         seen: u64,
         breaks: bool,
     ) -> Taken {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         if let Some(ended) = book.wait(Some(number), rows.iter().chain(more), breaks) {
             return Taken::Held(ended);
         }
@@ -136,7 +132,9 @@ impl Claims {
     /// these rows.
     pub fn wait(&self, number: Option<u64>, changed: &Changed) -> Option<Ended> {
         match changed {
-            Changed::Rows(rows) if !rows.is_empty() => self.book().wait(number, rows.iter(), false),
+            Changed::Rows(rows) if !rows.is_empty() => {
+                self.0.lock().wait(number, rows.iter(), false)
+            }
             _ => None,
         }
     }
@@ -144,14 +142,14 @@ impl Claims {
     /// The writer keeps what this one has changed, or somebody who claims nothing. Whoever has
     /// claimed it learns of that.
     pub fn keep(&self, by: Option<u64>, changed: Changed) {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         book.change(by, &changed);
         book.open.get_or_insert_with(Changed::nothing).add(changed);
     }
 
     /// Nothing is kept of what the writer has changed.
     pub fn drop_open(&self) {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         book.open = None;
         book.waiting.clear();
     }
@@ -159,7 +157,7 @@ impl Claims {
     /// What the writer has kept, and `more`, was committed, and will be at this sequence. All
     /// who begin see what is at `settled` and before.
     pub fn commit(&self, (sequence, settled): (u64, u64), more: Changed) {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         while let Some((first, _)) = book.recent.front()
             && *first <= settled
         {
@@ -183,7 +181,7 @@ impl Claims {
 
     /// What was committed after this sequence has changed nothing.
     pub fn forget_after(&self, sequence: u64) {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         while book.recent.back().is_some_and(|(last, _)| *last > sequence) {
             book.recent.pop_back();
         }
@@ -192,7 +190,7 @@ impl Claims {
     /// This copy is not the primary any more, or has become it: all claims are broken. What
     /// was committed before is seen by all, or is nowhere.
     pub fn forget(&self) {
-        let mut book = self.book();
+        let mut book = self.0.lock();
         let owners: Vec<u64> = book.claimers.keys().copied().collect();
         owners.into_iter().for_each(|owner| book.break_claims(owner));
         book.recent.clear();
@@ -202,13 +200,13 @@ impl Claims {
 
     /// Whether rows that he has claimed were changed by others.
     pub fn is_broken(&self, number: u64) -> bool {
-        self.book().claimers.get(&number).is_none_or(|claimer| claimer.is_broken)
+        self.0.lock().claimers.get(&number).is_none_or(|claimer| claimer.is_broken)
     }
 
     /// Whether anybody has claimed anything.
     #[cfg(test)]
     fn is_empty(&self) -> bool {
-        let book = self.book();
+        let book = self.0.lock();
         book.owners.is_empty() && book.claimers.is_empty()
     }
 }

@@ -2,9 +2,10 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use rung_consensus::OwnCopy;
 use rung_pages::{Gate, Load, PageStore, PagesError, Position};
 use rung_proto::NodeId;
@@ -189,7 +190,7 @@ impl Core {
     }
 
     pub fn desk(&self) -> MutexGuard<'_, Desk> {
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.desk.lock()
     }
 
     /// The file.
@@ -197,7 +198,7 @@ impl Core {
     /// # Errors
     /// When the copy is closed.
     pub fn store(&self) -> Result<StoreGuard<'_>, PagesError> {
-        let store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        let store = self.store.lock();
         if store.is_none() {
             return Err(PagesError::Broken("the replica is closed".to_owned()));
         }
@@ -206,7 +207,7 @@ impl Core {
 
     /// The file, if nobody else works on it now.
     pub fn store_at_once(&self) -> Option<StoreGuard<'_>> {
-        self.store.try_lock().ok().filter(|store| store.is_some()).map(StoreGuard)
+        self.store.try_lock().filter(|store| store.is_some()).map(StoreGuard)
     }
 
     /// Moves what was applied into the main file. The next start has less to apply again,
@@ -224,20 +225,20 @@ impl Core {
 
     /// Closes the file.
     pub fn close_store(&self) {
-        *self.store.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.store.lock() = None;
     }
 
     pub fn log(&self) -> MutexGuard<'_, LogPlace> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     pub fn contention(&self) -> MutexGuard<'_, Contention> {
-        self.contention.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contention.lock()
     }
 
     /// What the log keeps for an archive.
     pub fn hold(&self) -> MutexGuard<'_, Hold> {
-        self.hold.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hold.lock()
     }
 
     pub fn token(&self, position: &Position) -> Token {

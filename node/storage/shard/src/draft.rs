@@ -6,9 +6,10 @@ mod catch_up;
 pub(crate) mod rehearsal;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_pages::draft_bytes;
 use rung_sql::{Executor, SqlError, Tape};
 use tokio::sync::oneshot;
@@ -183,7 +184,7 @@ impl Snapshot {
 
     /// Ends it.
     fn end(&self) {
-        let held = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let held = self.holder.lock().take();
         if let Some(held) = held {
             self.core.readers.release(held);
         }
@@ -356,11 +357,7 @@ fn with_sandbox<R>(
     holder: &Holder,
     work: impl FnOnce(&mut ReadConnection) -> Result<Tried<R>, ShardError>,
 ) -> Result<Tried<R>, ShardError> {
-    let mut held = match holder.try_lock() {
-        Ok(held) => held,
-        Err(TryLockError::Poisoned(held)) => held.into_inner(),
-        Err(TryLockError::WouldBlock) => return Ok(Tried::Writer),
-    };
+    let Some(mut held) = holder.try_lock() else { return Ok(Tried::Writer) };
     match held.as_mut().and_then(|held| held.sandbox.as_mut()) {
         Some(sandbox) => work(sandbox),
         None => Ok(Tried::Writer),

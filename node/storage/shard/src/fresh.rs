@@ -1,9 +1,9 @@
 //! How fresh a read is: waits until this copy has what the read must see.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_consensus::{Group, GroupRole, Leadership};
 use tokio::time::timeout_at;
 
@@ -116,7 +116,7 @@ impl Fresh {
 
     /// Fails early enough for the caller to try the primary, or another primary.
     async fn catch_up(&self, core: &Core, group: &Group, until: Instant) -> Result<(), ShardError> {
-        let fell_behind = || self.fell_behind.lock().unwrap_or_else(PoisonError::into_inner);
+        let fell_behind = || self.fell_behind.lock();
         let Leadership { role, term, .. } = group.leadership().borrow().clone();
         let (now, leads) = (Instant::now(), role == GroupRole::Leader);
         if !leads && fell_behind().is_some_and(|it| it.1 == term && now < it.0 + BEHIND_BACKOFF) {

@@ -2,9 +2,10 @@
 //! its end, and its short statements are executed on the client's own thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_runtime::{Activity, ActivityGuard};
 use rung_sql::Executor;
 use tokio::sync::oneshot;
@@ -73,7 +74,7 @@ pub struct WriterHold(Arc<Mutex<Option<ShardError>>>);
 impl WriterHold {
     /// Whether the transaction still has the writer.
     pub fn lasts(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.0.lock().is_none()
     }
 }
 
@@ -371,7 +372,7 @@ impl Handle {
     }
 
     fn why_ended(&self) -> ShardError {
-        let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.ended.lock();
         ended.clone().unwrap_or(ShardError::Lost)
     }
 
@@ -406,7 +407,7 @@ impl Handle {
     }
 
     fn has_ended(&self) -> bool {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.ended.lock().is_some()
     }
 
     /// The writer, to execute with it on this thread. If there is something to be

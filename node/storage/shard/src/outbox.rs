@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rung_pages::{PageStore, PagesError, Parts, Position, WriterTicket};
 use rung_sql::Written;
 use tokio::sync::Notify;
@@ -61,12 +61,8 @@ pub(crate) struct NotCaptured {
 }
 
 impl Outbox {
-    fn entries(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn take(&self) -> Option<Entry> {
-        self.entries().pop_front()
+        self.entries.lock().pop_front()
     }
 
     /// Whoever proposes looks again.
@@ -146,7 +142,7 @@ impl Core {
                     desk.in_flight.push_all(captured.position, waiting);
                 }
                 let entry = Entry { epoch, position: captured.position, parts: captured.parts };
-                self.outbox.entries().push_back(entry);
+                self.outbox.entries.lock().push_back(entry);
                 self.outbox.ring();
                 Ok(())
             }

@@ -1,9 +1,10 @@
 //! Reads, on snapshots of what is settled.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_pages::{Position, Reading};
 use rung_sql::Executor;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -58,7 +59,7 @@ pub(crate) type Holder = Arc<Mutex<Option<Held>>>;
 /// Ends a snapshot that is not being read now, if it is older than `then`.
 pub(crate) fn evict(readers: &Readers, holder: &Holder, then: Instant) {
     // Whoever reads has the lock, and is interrupted.
-    let Ok(mut held) = holder.try_lock() else { return };
+    let Some(mut held) = holder.try_lock() else { return };
     if held.as_ref().is_some_and(|held| held.connection.meter.evict_older(then))
         && let Some(held) = held.take()
     {
@@ -254,7 +255,7 @@ fn attempt_on<R>(
     cancel: &Cancel,
     work: &mut impl FnMut(&mut Executor, &Turn) -> R,
 ) -> Result<Attempt<R>, ShardError> {
-    let mut held = holder.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut held = holder.lock();
     match held.as_mut() {
         Some(held) => attempt(held, budget, until, cancel, work),
         None => Err(ShardError::SnapshotTooOld),
@@ -263,7 +264,7 @@ fn attempt_on<R>(
 
 impl Drop for ReadTransaction {
     fn drop(&mut self) {
-        let held = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let held = self.holder.lock().take();
         if let Some(held) = held {
             self.core.readers.release(held);
         }

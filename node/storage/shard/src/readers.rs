@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use parking_lot::{Condvar, Mutex};
 use rung_pages::{Gate, PagesError, Reader, ReaderTicket, Reading};
 use rung_proto::Role;
 use rung_sql::{Executor, SequenceValues};
@@ -84,10 +85,6 @@ struct Threads {
     stops: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Readers {
     pub fn new(role: Role, gate: Gate, limits: &Limits, sequences: &SequenceValues) -> Self {
         let idle = Arc::<Mutex<Vec<Idle>>>::default();
@@ -95,7 +92,7 @@ impl Readers {
         let kept = Arc::downgrade(&idle);
         gate.on_checkpoint(move || {
             if let Some(idle) = kept.upgrade() {
-                lock(&idle).iter_mut().for_each(|idle| {
+                idle.lock().iter_mut().for_each(|idle| {
                     idle.end();
                 });
             }
@@ -151,7 +148,7 @@ impl Readers {
     fn register(&self) -> Result<(u64, Meter), ShardError> {
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let meter = Meter::default();
-        let mut meters = lock(&self.meters);
+        let mut meters = self.meters.lock();
         if self.has_stopped() {
             return Err(ShardError::Stopped("it was closed".to_owned()));
         }
@@ -190,7 +187,7 @@ impl Readers {
     /// A connection on which a draft has begun at this reading. Nothing if none can now.
     pub fn sandbox(&self, reading: &Reading) -> Result<Option<ReadConnection>, ShardError> {
         loop {
-            let idle = lock(&self.idle_drafts).pop();
+            let idle = self.idle_drafts.lock().pop();
             let sandbox = match idle {
                 Some(sandbox) => sandbox,
                 None => match self.connect_sandbox(reading)? {
@@ -245,7 +242,7 @@ impl Readers {
         if let Err(error) = &ended {
             tracing::warn!(%error, "an optimistic transaction could not be closed");
         }
-        let mut idle = lock(&self.idle_drafts);
+        let mut idle = self.idle_drafts.lock();
         if ended.is_ok() && !self.has_stopped() {
             idle.push(sandbox);
         } else {
@@ -257,7 +254,7 @@ impl Readers {
     /// A connection with a snapshot of what is settled.
     pub fn begin(&self) -> Result<(ReadConnection, Reading), ShardError> {
         loop {
-            let idle = lock(&self.idle).pop();
+            let idle = self.idle.lock().pop();
             let connection = match idle {
                 Some(Idle { connection, kept: Some(reading) }) if self.gate.is_newest(&reading) => {
                     return Ok((connection, reading));
@@ -291,7 +288,7 @@ impl Readers {
         let has_ended = connection.executor.connection().is_autocommit();
         let mut ending = Idle { connection, kept: Some(reading) };
         {
-            let mut idle = lock(&self.idle);
+            let mut idle = self.idle.lock();
             // Under the lock: a checkpoint that begins after this finds it there.
             let is_kept =
                 !has_ended && ending.kept.as_ref().is_some_and(|it| self.gate.is_newest(it));
@@ -301,7 +298,7 @@ impl Readers {
             }
         }
         let mut idle = match ending.end() {
-            true => lock(&self.idle),
+            true => self.idle.lock(),
             false => return self.forget(ending.connection),
         };
         if self.has_stopped() {
@@ -316,8 +313,8 @@ impl Readers {
     /// pass each to [`Readers::forget`].
     pub fn take_unused(&self) -> Vec<ReadConnection> {
         let is_unused = |it: &mut ReadConnection| !std::mem::take(&mut it.was_used);
-        let mut unused: Vec<_> = lock(&self.idle_drafts).extract_if(.., is_unused).collect();
-        let mut pool = lock(&self.idle);
+        let mut unused: Vec<_> = self.idle_drafts.lock().extract_if(.., is_unused).collect();
+        let mut pool = self.idle.lock();
         unused.extend(pool.extract_if(.., |it| is_unused(&mut it.connection)).map(|mut idle| {
             idle.end();
             idle.connection
@@ -333,17 +330,17 @@ impl Readers {
     }
 
     fn is_closed(&self, number: u64) {
-        lock(&self.meters).retain(|(other, _)| *other != number);
+        self.meters.lock().retain(|(other, _)| *other != number);
         self.closed.notify_waiters();
     }
 
     fn has_stopped(&self) -> bool {
-        lock(&self.threads).stops
+        self.threads.lock().stops
     }
 
     /// A snapshot is held between reads from now on.
     pub fn holds(&self, holder: &Holder) {
-        let mut holders = lock(&self.holders);
+        let mut holders = self.holders.lock();
         holders.retain(|held| held.strong_count() > 0);
         holders.push(Arc::downgrade(holder));
     }
@@ -351,16 +348,16 @@ impl Readers {
     /// Interrupts reads of snapshots that have been held since before `then`, and ends
     /// those that nobody reads now.
     pub fn evict_older(&self, then: Instant) {
-        let holders: Vec<Holder> = lock(&self.holders).iter().filter_map(Weak::upgrade).collect();
+        let holders: Vec<Holder> = self.holders.lock().iter().filter_map(Weak::upgrade).collect();
         holders.iter().for_each(|holder| evict(self, holder, then));
-        for (_, meter) in lock(&self.meters).iter() {
+        for (_, meter) in self.meters.lock().iter() {
             meter.evict_older(then);
         }
     }
 
     /// Has a task done by one of the threads for long reads.
     pub fn spawn(self: &Arc<Self>, task: Task) -> Result<(), ShardError> {
-        let mut threads = lock(&self.threads);
+        let mut threads = self.threads.lock();
         if threads.stops {
             return Err(ShardError::Stopped("it was closed".to_owned()));
         }
@@ -390,7 +387,7 @@ impl Readers {
     }
 
     fn work(&self) {
-        let mut threads = lock(&self.threads);
+        let mut threads = self.threads.lock();
         loop {
             if threads.stops {
                 threads.running -= 1;
@@ -400,15 +397,11 @@ impl Readers {
             if let Some(task) = threads.tasks.pop_front() {
                 drop(threads);
                 task();
-                threads = lock(&self.threads);
+                threads = self.threads.lock();
                 continue;
             }
             threads.idle += 1;
-            let (woken, wait) = self
-                .work
-                .wait_timeout(threads, IDLE_TIMEOUT)
-                .unwrap_or_else(PoisonError::into_inner);
-            threads = woken;
+            let wait = self.work.wait_for(&mut threads, IDLE_TIMEOUT);
             threads.idle -= 1;
             if wait.timed_out() && threads.tasks.is_empty() {
                 threads.running -= 1;
@@ -420,12 +413,12 @@ impl Readers {
     /// Interrupts all reads and takes no more.
     pub fn stop(&self) {
         self.permits.close();
-        lock(&self.threads).stops = true;
+        self.threads.lock().stops = true;
         self.work.notify_all();
-        lock(&self.meters).iter().for_each(|(_, meter)| meter.evict());
-        let idle = std::mem::take(&mut *lock(&self.idle));
+        self.meters.lock().iter().for_each(|(_, meter)| meter.evict());
+        let idle = std::mem::take(&mut *self.idle.lock());
         idle.into_iter().for_each(|idle| self.forget(idle.connection));
-        let drafts = std::mem::take(&mut *lock(&self.idle_drafts));
+        let drafts = std::mem::take(&mut *self.idle_drafts.lock());
         drafts.into_iter().for_each(|sandbox| self.forget(sandbox));
     }
 
@@ -436,7 +429,7 @@ impl Readers {
             let mut closed = std::pin::pin!(self.closed.notified());
             closed.as_mut().enable();
             self.evict_older(Instant::now());
-            if lock(&self.meters).is_empty() {
+            if self.meters.lock().is_empty() {
                 return;
             }
             closed.await;

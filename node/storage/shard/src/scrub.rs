@@ -4,7 +4,6 @@
 //! pages of the same position, whatever is written meanwhile; who asks compares.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rung_pages::PagesError;
@@ -67,7 +66,7 @@ impl Core {
                 ScrubPart { position, size: 0, hash: Err(unread) }
             }
         };
-        let mut scrubbed = self.scrubbed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scrubbed = self.scrubbed.lock();
         if scrubbed.scrub != mark.scrub {
             *scrubbed = Scrubbed { scrub: mark.scrub, parts: BTreeMap::new() };
         }
@@ -113,7 +112,7 @@ impl Shard {
 
     /// What this copy found of the pages of a mark, if it came to it.
     pub fn scrubbed(&self, scrub: u64, first: u32) -> Option<ScrubPart> {
-        let scrubbed = self.core().scrubbed.lock().unwrap_or_else(PoisonError::into_inner);
+        let scrubbed = self.core().scrubbed.lock();
         let parts = (scrubbed.scrub == scrub).then_some(&scrubbed.parts)?;
         parts.get(&first).cloned()
     }

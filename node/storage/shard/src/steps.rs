@@ -1,10 +1,11 @@
 //! What a transaction has done in its draft, and how that is done again.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_sql::{Executor, SqlError, Tape};
 
 use crate::changes::{ChangeLog, Changed, Changes, Row};
@@ -174,7 +175,7 @@ impl Steps {
                 continue;
             }
             let mark = log.mark();
-            let again = step.again.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let again = step.again.get_mut();
             let outcome = executor.playing(&step.tape, again);
             if outcome != step.outcome && !self.core.config.skips_validation() {
                 self.core.counts.conflicts.fetch_add(1, Ordering::Relaxed);

@@ -2,10 +2,11 @@
 //! it: statements that may take long, and its end when its client does not end it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::batch::{panicked, sqlite_error};
@@ -299,7 +300,7 @@ impl Writer {
     pub fn end(mut self: Box<Self>, why: ShardError) {
         let slot = self.core.desk().transaction.take();
         if let Some(slot) = slot {
-            *slot.ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+            *slot.ended.lock() = Some(why);
         }
         if self.is_connected() {
             self.roll_back();

@@ -1,10 +1,11 @@
 //! What a connection may take for the work that it does now.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use crate::cancel::Cancel;
@@ -90,10 +91,6 @@ struct MeterInner {
 }
 
 impl Meter {
-    fn limits(&self) -> MutexGuard<'_, Limits> {
-        self.0.limits.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes a connection ask this meter whether it may go on.
     pub(crate) fn install(&self, connection: &mut Connection) -> rusqlite::Result<()> {
         let meter = self.clone();
@@ -103,7 +100,7 @@ impl Meter {
     /// A piece of work begins. An eviction that nobody has noticed stays.
     pub(crate) fn begin(&self, budget: Option<Duration>, until: Option<Instant>, cancel: Cancel) {
         let now = Instant::now();
-        let mut limits = self.limits();
+        let mut limits = self.0.limits.lock();
         limits.budget = budget.map(|budget| now + budget);
         limits.until = until;
         limits.cancel = Some(cancel);
@@ -113,7 +110,7 @@ impl Meter {
 
     /// The work has returned. Says whether it was interrupted.
     pub(crate) fn end(&self) -> Option<Stopped> {
-        let mut limits = self.limits();
+        let mut limits = self.0.limits.lock();
         limits.budget = None;
         limits.until = None;
         limits.cancel = None;
@@ -122,19 +119,19 @@ impl Meter {
 
     /// The connection holds no snapshot any more.
     pub(crate) fn rest(&self) {
-        let mut limits = self.limits();
+        let mut limits = self.0.limits.lock();
         limits.began = None;
         limits.evicted = false;
     }
 
     /// Interrupts what runs now, and what would run next before a rest.
     pub(crate) fn evict(&self) {
-        self.limits().evicted = true;
+        self.0.limits.lock().evicted = true;
     }
 
     /// Evicts if a snapshot has been held since before `then`. Says whether it was.
     pub(crate) fn evict_older(&self, then: Instant) -> bool {
-        let mut limits = self.limits();
+        let mut limits = self.0.limits.lock();
         let old = limits.began.is_some_and(|began| began < then);
         limits.evicted |= old;
         old
@@ -142,11 +139,11 @@ impl Meter {
 
     /// Whether it was evicted and has not rested since.
     pub(crate) fn is_evicted(&self) -> bool {
-        self.limits().evicted
+        self.0.limits.lock().evicted
     }
 
     fn must_stop(&self) -> bool {
-        let mut limits = self.limits();
+        let mut limits = self.0.limits.lock();
         let now = Instant::now();
         let passed = |limit: Option<Instant>| limit.is_some_and(|limit| now >= limit);
         let stopped = if limits.cancel.as_ref().is_some_and(Cancel::is_canceled) {

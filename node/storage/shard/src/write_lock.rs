@@ -1,7 +1,9 @@
 //! The right to change the file. It goes from thread to thread with the writer, so
 //! it may be given back on another thread than it was taken on.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Condvar, Mutex};
 
 /// Who may change the file. Clones are the same lock.
 #[derive(Clone, Default)]
@@ -19,15 +21,15 @@ pub(crate) struct Held(Arc<Inner>);
 impl WriteLock {
     /// Waits for it.
     pub fn take(&self) -> Held {
-        let held = self.0.is_held();
-        let waited = self.0.freed.wait_while(held, |is_held| *is_held);
-        *waited.unwrap_or_else(PoisonError::into_inner) = true;
+        let mut is_held = self.0.is_held.lock();
+        self.0.freed.wait_while(&mut is_held, |is_held| *is_held);
+        *is_held = true;
         Held(Arc::clone(&self.0))
     }
 
     /// Takes it if nobody has it.
     pub fn take_at_once(&self) -> Option<Held> {
-        let mut is_held = self.0.is_held();
+        let mut is_held = self.0.is_held.lock();
         if *is_held {
             return None;
         }
@@ -36,15 +38,9 @@ impl WriteLock {
     }
 }
 
-impl Inner {
-    fn is_held(&self) -> MutexGuard<'_, bool> {
-        self.is_held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Drop for Held {
     fn drop(&mut self) {
-        *self.0.is_held() = false;
+        *self.0.is_held.lock() = false;
         self.0.freed.notify_one();
     }
 }

@@ -1,8 +1,10 @@
 //! Starts the writer's thread on demand, so that an idle replica has none.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::{Condvar, MutexGuard};
 
 use crate::core::Core;
 use crate::desk::{CheckpointNeed, Desk};
@@ -74,11 +76,10 @@ impl WriterSignal {
     pub fn wait<'a>(
         &self,
         core: &Core,
-        desk: MutexGuard<'a, Desk>,
+        mut desk: MutexGuard<'a, Desk>,
         timeout: Duration,
     ) -> Option<MutexGuard<'a, Desk>> {
-        let (mut desk, wait) =
-            self.changed.wait_timeout(desk, timeout).unwrap_or_else(PoisonError::into_inner);
+        let wait = self.changed.wait_for(&mut desk, timeout);
         if wait.timed_out() && is_idle(core, &desk) {
             desk.thread = None;
             self.may_start.store(true, Ordering::Relaxed);

@@ -2,9 +2,10 @@
 //! sees whether they still hold.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use rung_sql::Written;
 
 use crate::token::Token;
@@ -56,10 +57,6 @@ impl Noted {
 }
 
 impl WriteLog {
-    fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether tables shall be told apart.
     pub fn is_read(&self) -> bool {
         self.is_read.load(Ordering::Relaxed)
@@ -67,7 +64,7 @@ impl WriteLog {
 
     /// Something was written, and will be seen at this sequence.
     pub fn note(&self, sequence: u64, written: Written) {
-        let mut noted = self.noted();
+        let mut noted = self.noted.lock();
         match written {
             Written::Anything => noted.anything(sequence),
             Written::Tables(tables) => {
@@ -82,7 +79,7 @@ impl WriteLog {
     /// others wrote before it.
     pub fn told(&self, epoch: u64, seen: Token) -> Writes {
         self.is_read.store(true, Ordering::Relaxed);
-        let mut noted = self.noted();
+        let mut noted = self.noted.lock();
         if noted.epoch != epoch {
             noted.epoch = epoch;
             noted.anything(seen.sequence);

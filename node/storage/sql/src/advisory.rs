@@ -6,8 +6,10 @@
 //! it once more. What an execution took before it was ended is given back.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{SqlError, SqlState};
 
@@ -85,12 +87,8 @@ struct Own {
 impl AdvisoryLocks {
     /// A session that holds nothing yet.
     pub fn session(&self) -> Arc<SessionLocks> {
-        let session = self.lock().number();
+        let session = self.0.lock().number();
         Arc::new(SessionLocks { table: self.clone(), session, own: Mutex::default() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -160,7 +158,7 @@ impl Table {
 impl SessionLocks {
     /// Taken before the table, where both are.
     fn own(&self) -> MutexGuard<'_, Own> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.own.lock()
     }
 
     /// An execution begins: what an earlier one took that was given up is given back.
@@ -189,7 +187,7 @@ impl SessionLocks {
                 return Err(SqlError::new(SqlState::OUT_OF_MEMORY, message)
                     .hint("Release some locks, or lock one row that represents all of them."));
             }
-            let mut table = self.table.lock();
+            let mut table = self.table.0.lock();
             let place = own.place.unwrap_or(u64::MAX);
             if !table.blockers(self.session, lock.key, lock.mode, place).is_empty() {
                 return Ok(false);
@@ -211,7 +209,7 @@ impl SessionLocks {
             return Ok(());
         }
         let mut own = self.own();
-        let mut table = self.table.lock();
+        let mut table = self.table.0.lock();
         let place = *own.place.get_or_insert_with(|| table.number());
         let Lock { key, mode, .. } = lock;
         table.waiting.insert(place, Waiting { session: self.session, key, mode, waker: None });
@@ -235,7 +233,7 @@ impl SessionLocks {
     /// Ready when the lock that is waited for can be had.
     pub fn poll_free(&self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(place) = self.own().place else { return Poll::Ready(()) };
-        let mut table = self.table.lock();
+        let mut table = self.table.0.lock();
         let Some(waiting) = table.waiting.get(&place) else { return Poll::Ready(()) };
         if table.blockers(self.session, waiting.key, waiting.mode, place).is_empty() {
             return Poll::Ready(());
@@ -250,7 +248,7 @@ impl SessionLocks {
     pub fn stop_waiting(&self) {
         let place = self.own().place.take();
         if let Some(place) = place {
-            self.table.lock().stop_waiting(place);
+            self.table.0.lock().stop_waiting(place);
         }
     }
 
@@ -268,7 +266,7 @@ impl SessionLocks {
         *held = held.saturating_sub(times);
         if *held == 0 {
             own.held.remove(&lock);
-            self.table.lock().free(self.session, lock);
+            self.table.0.lock().free(self.session, lock);
         }
         true
     }
@@ -285,7 +283,7 @@ impl SessionLocks {
 
     fn free_all(&self, life: LockLife) {
         let mut own = self.own();
-        let mut table = self.table.lock();
+        let mut table = self.table.0.lock();
         own.taken.retain(|lock, _| lock.life != life);
         for (lock, _) in own.held.extract_if(|lock, _| lock.life == life) {
             table.free(self.session, lock);

@@ -1,8 +1,9 @@
 //! What a statement knows of the session that it runs for.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rusqlite::types::Value;
 
 use crate::TimeZone;
@@ -119,7 +120,7 @@ impl SharedContext {
 
     /// Locked only for the time of one function; the connection runs one at a time.
     pub fn lock(&self) -> MutexGuard<'_, Context> {
-        self.context.lock().unwrap_or_else(PoisonError::into_inner)
+        self.context.lock()
     }
 
     /// What differs from one execution to the next, such as the time: the same again, if

@@ -21,8 +21,9 @@ mod views;
 mod virtual_table;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::types::Value;
 
@@ -104,17 +105,13 @@ impl System {
 
     /// The schema has changed, or the connection is new.
     pub fn set_catalog(&self, catalog: Arc<Catalog>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.catalog = catalog;
         state.tables.clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn catalog(&self) -> Arc<Catalog> {
-        self.lock().catalog.clone()
+        self.state.lock().catalog.clone()
     }
 
     fn context(&self) -> Context {
@@ -123,7 +120,7 @@ impl System {
 
     /// The rows that were made before, if for this user of this database.
     fn kept(&self, context: &Context, oid: u32) -> Option<Arc<Table>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let asks = (context.database.clone(), context.user.clone());
         if state.made_for.as_ref() != Some(&asks) {
             state.tables.clear();
@@ -133,6 +130,6 @@ impl System {
     }
 
     fn keep(&self, oid: u32, table: &Arc<Table>) {
-        self.lock().tables.insert(oid, table.clone());
+        self.state.lock().tables.insert(oid, table.clone());
     }
 }

@@ -2,8 +2,9 @@
 //! executed once more with the same.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::types::Value;
 
 use crate::{SqlError, SqlState};
@@ -47,7 +48,7 @@ pub(crate) struct Running(Recorder);
 
 impl Recorder {
     fn change(&self, to: Mode) -> Mode {
-        let mut mode = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mode = self.0.lock();
         std::mem::replace(&mut mode, to)
     }
 
@@ -64,7 +65,7 @@ impl Recorder {
     /// The next value of the tape, if one is played. Where it has none left, what is
     /// executed goes another way than when it was recorded, and is not kept.
     pub fn next(&self) -> Option<Value> {
-        match &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.0.lock() {
             Mode::Plays(tape) => tape.values.pop_front(),
             Mode::Off | Mode::Records(_) => None,
         }
@@ -72,14 +73,14 @@ impl Recorder {
 
     /// Keeps what was given, if it is recorded.
     pub fn keep(&self, value: &Value) {
-        if let Mode::Records(tape) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Mode::Records(tape) = &mut *self.0.lock() {
             tape.values.push_back(value.clone());
         }
     }
 
     /// What has effects that nobody can take back is not executed while it is recorded.
     pub fn once(&self) -> Result<(), SqlError> {
-        match &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.0.lock() {
             Mode::Records(tape) => {
                 tape.refused = true;
                 Err(SqlError::new(SqlState::INTERNAL, "the statement cannot be executed twice"))

@@ -1,13 +1,14 @@
 //! Starts Raft and the background tasks of one group.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, RaftMetrics};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::{Consensus, Slot, open_error};

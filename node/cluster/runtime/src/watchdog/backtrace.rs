@@ -6,9 +6,11 @@
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
+use std::sync::Once;
 use std::sync::atomic::{AtomicI32, AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// The most frames that are noted.
 const MAX_FRAMES: usize = 64;
@@ -33,7 +35,7 @@ static COUNT: AtomicUsize = AtomicUsize::new(0);
 /// answer.
 pub(super) fn of_thread(thread: i32) -> Vec<String> {
     let Some(signal) = install() else { return Vec::new() };
-    let _asking = ASKING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _asking = ASKING.lock();
     let state = STATE.load(Ordering::Acquire);
     // A thread that began to answer somebody who gave up may still be at it.
     if state == CAPTURING {

@@ -46,7 +46,7 @@ fn a_loop_that_stands_still_is_reported_with_its_thread() {
     assert!(thread.backtrace.iter().any(guilty), "{:#?}", thread.backtrace);
     assert_eq!(watchdog.counters().stalls, 1);
     drop(watch);
-    assert!(watchdog.loops.lock().unwrap().is_empty());
+    assert!(watchdog.loops.lock().is_empty());
 }
 
 /// Not a test of its own: what the children of the tests below do.

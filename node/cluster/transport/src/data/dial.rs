@@ -19,7 +19,6 @@ use crate::link::Link;
 use crate::mesh::Inner;
 use crate::peer::Peer;
 use crate::stream::MeshStream;
-use crate::sync::lock;
 
 /// A connection is closed after it has had no stream for at least this time.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(600);
@@ -126,7 +125,7 @@ fn try_open(
 ) -> Result<(Halves, Arc<()>), Dial> {
     find_or_dial(mesh, peer, key, runtime, Connection::open).or_else(|dial| {
         let spare = Key { thread: spare_runtime(mesh).id(), ..key };
-        let mut routes = lock(&peer.routes);
+        let mut routes = peer.routes.lock();
         let route = routes.routes.get_mut(&spare).filter(|_| key.class == Class::Http);
         route.and_then(|it| it.connections.iter_mut().find_map(Connection::open)).ok_or(dial)
     })
@@ -165,7 +164,7 @@ fn find_or_dial<T>(
     runtime: &Handle,
     find: impl FnMut(&mut Connection) -> Option<T>,
 ) -> Result<T, Dial> {
-    let mut routes = lock(&peer.routes);
+    let mut routes = peer.routes.lock();
     let is_retry = routes.last_dial_failed;
     let route = routes.routes.entry(key).or_default();
     if let Some(found) = route.connections.iter_mut().find_map(find) {
@@ -197,7 +196,7 @@ impl Owner {
         let result = timeout(mesh.limits.connect_timeout, self.connect(&mesh)).await;
         let result = result.unwrap_or_else(|_| Err("the handshake timed out".to_owned()));
         let had_failed =
-            std::mem::replace(&mut lock(&self.peer.routes).last_dial_failed, result.is_err());
+            std::mem::replace(&mut self.peer.routes.lock().last_dial_failed, result.is_err());
         let registered = match result {
             Ok(registered) => registered,
             Err(why) => {
@@ -237,7 +236,7 @@ impl Owner {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Route) -> T) -> T {
-        let routes = &mut lock(&self.peer.routes).routes;
+        let routes = &mut self.peer.routes.lock().routes;
         let route = routes.entry(self.key).or_default();
         let result = change(route);
         if route.connections.is_empty() && route.dial.is_none() {

@@ -5,8 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Disk, DiskFile};
 
@@ -133,7 +135,7 @@ impl State {
 
     fn used(&self) -> u64 {
         let inodes = self.names.values().filter_map(|inode| self.inodes.get(inode));
-        inodes.map(|inode| locked(inode).seen.len() as u64).sum()
+        inodes.map(|inode| inode.lock().seen.len() as u64).sum()
     }
 
     fn inode(&self, path: &Path) -> io::Result<(u64, Arc<Mutex<Inode>>)> {
@@ -154,7 +156,7 @@ impl State {
 
     /// Some of what was not synced reaches the disk, the rest is lost.
     fn lose_unsynced(&mut self, inode: &Arc<Mutex<Inode>>) {
-        let mut inode = locked(inode);
+        let mut inode = inode.lock();
         for (sector, versions) in std::mem::take(&mut inode.unsynced) {
             let chosen = self.below(versions.len() + 1);
             if let Some(content) = versions.get(chosen) {
@@ -162,10 +164,6 @@ impl State {
             }
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SimDisk {
@@ -189,12 +187,12 @@ impl SimDisk {
     /// The disk as a process sees it that starts now: after a crash, whatever it
     /// still tries fails.
     pub fn for_process(&self) -> Self {
-        Self { state: self.state.clone(), era: Some(locked(&self.state).era) }
+        Self { state: self.state.clone(), era: Some(self.state.lock().era) }
     }
 
     /// The state, unless the process that asks is gone.
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         match self.era.is_none_or(|era| era == state.era) {
             true => Ok(state),
             false => Err(io::Error::other("the process has ended")),
@@ -203,28 +201,28 @@ impl SimDisk {
 
     /// Changes what goes wrong from now on.
     pub fn set_faults(&self, faults: Faults) {
-        locked(&self.state).faults = faults;
+        self.state.lock().faults = faults;
     }
 
     /// What still goes wrong.
     pub fn faults(&self) -> Faults {
-        locked(&self.state).faults.clone()
+        self.state.lock().faults.clone()
     }
 
     /// How many syncs of files there were.
     pub fn syncs(&self) -> u64 {
-        locked(&self.state).syncs
+        self.state.lock().syncs
     }
 
     /// The power fails: of what was not synced, each sector has any of the
     /// contents it had since, and the last changes of names are lost. Open files
     /// and locks are gone.
     pub fn lose_power(&self) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let inodes: Vec<_> = state.inodes.values().cloned().collect();
         for inode in &inodes {
             state.lose_unsynced(inode);
-            let mut inode = locked(inode);
+            let mut inode = inode.lock();
             inode.seen = inode.durable.clone();
         }
         let changes = std::mem::take(&mut state.unsynced_names);
@@ -240,15 +238,15 @@ impl SimDisk {
 
     /// The process is killed: open files and locks are gone, nothing else.
     pub fn kill_process(&self) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.era += 1;
         state.locks.clear();
     }
 
     /// One bit of a file turns over, on the disk and in what readers see.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
-        let (_, inode) = locked(&self.state).inode(path)?;
-        let mut inode = locked(&inode);
+        let (_, inode) = self.state.lock().inode(path)?;
+        let mut inode = inode.lock();
         let offset = offset as usize;
         let seen = inode.seen.get_mut(offset).ok_or(io::ErrorKind::UnexpectedEof)?;
         *seen ^= 1 << (bit % 8);
@@ -259,8 +257,8 @@ impl SimDisk {
 
     /// A copy of what a reader of the file sees.
     pub fn content(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let (_, inode) = locked(&self.state).inode(path)?;
-        let seen = locked(&inode).seen.clone();
+        let (_, inode) = self.state.lock().inode(path)?;
+        let seen = inode.lock().seen.clone();
         Ok(seen)
     }
 
@@ -334,7 +332,7 @@ impl Disk for SimDisk {
     }
 
     fn fresh_id(&self) -> u64 {
-        locked(&self.state).random()
+        self.state.lock().random()
     }
 }
 
@@ -348,7 +346,7 @@ struct SimFile {
 impl SimFile {
     /// The state of the disk, unless the process that opened the file is gone.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = locked(&self.disk.state);
+        let state = self.disk.state.lock();
         match state.era == self.era {
             true => Ok(state),
             false => Err(io::Error::other("the process that opened the file has ended")),
@@ -374,7 +372,7 @@ fn due(countdown: &mut Option<u64>) -> bool {
 impl DiskFile for SimFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let _alive = self.state()?;
-        let inode = locked(&self.inode);
+        let inode = self.inode.lock();
         let offset = offset as usize;
         let source = inode.seen.get(offset..offset.saturating_add(buffer.len()));
         buffer.copy_from_slice(source.ok_or(io::ErrorKind::UnexpectedEof)?);
@@ -386,10 +384,10 @@ impl DiskFile for SimFile {
         let offset = offset as usize;
         if due(&mut state.faults.fail_write_after) {
             let written = state.below(bytes.len() + 1);
-            locked(&self.inode).write(offset, &bytes[..written])?;
+            self.inode.lock().write(offset, &bytes[..written])?;
             return Err(io::ErrorKind::StorageFull.into());
         }
-        locked(&self.inode).write(offset, bytes)
+        self.inode.lock().write(offset, bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -401,7 +399,7 @@ impl DiskFile for SimFile {
             return Err(io::Error::other("simulated failure of a sync"));
         }
         if !state.faults.lying_syncs {
-            locked(&self.inode).sync();
+            self.inode.lock().sync();
         }
         drop(state);
         if !delay.is_zero() {
@@ -412,7 +410,7 @@ impl DiskFile for SimFile {
 
     fn bytes(&self) -> io::Result<u64> {
         let _alive = self.state()?;
-        Ok(locked(&self.inode).seen.len() as u64)
+        Ok(self.inode.lock().seen.len() as u64)
     }
 }
 
@@ -424,7 +422,7 @@ struct SimLock {
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        let mut state = locked(&self.disk.state);
+        let mut state = self.disk.state.lock();
         if state.era == self.era {
             state.locks.remove(&self.path);
         }

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "simulations drive the log with a task")]
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(super) fn start_driver(shared: &Arc<Shared>) -> Result<Vec<thread::JoinHandl
             Ok(Vec::new())
         }
         Driver::Threads => {
-            shared.lock().set_maker();
+            shared.core.lock().set_maker();
             let start = |name: &str, run: fn(&Shared)| {
                 let shared = shared.clone();
                 let body = move || {
@@ -64,7 +64,7 @@ fn run_writer(shared: &Shared) {
     loop {
         // What is to be done is asked for and waited for under the same lock,
         // so that nothing queued in between is slept over.
-        let mut core = shared.lock();
+        let mut core = shared.core.lock();
         match core.next_step() {
             Step::Idle => {}
             Step::Rotate(rotation) => {
@@ -76,7 +76,7 @@ fn run_writer(shared: &Shared) {
                 drop(core);
                 if let Some(written) = shared.perform(batch) {
                     // The other one may go on while this one syncs.
-                    if shared.lock().has_queued() {
+                    if shared.core.lock().has_queued() {
                         shared.work.notify_one();
                     }
                     shared.sync_batch(written);
@@ -92,17 +92,19 @@ fn run_writer(shared: &Shared) {
             return;
         }
         let seal_now = if core.is_sealed() || !quiet {
-            drop(shared.work.wait(core).unwrap_or_else(PoisonError::into_inner));
+            shared.work.wait(&mut core);
+            drop(core);
             false
         } else if core.closed {
             drop(core);
             true
         } else {
             let batches = core.stats.batches;
-            let waited = shared.work.wait_timeout(core, SEAL_AFTER);
-            let (core, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+            let wait = shared.work.wait_for(&mut core, SEAL_AFTER);
             // The other thread may have written meanwhile.
-            wait.timed_out() && core.stats.batches == batches
+            let is_idle = wait.timed_out() && core.stats.batches == batches;
+            drop(core);
+            is_idle
         };
         if seal_now && let Some(batch) = shared.write_seal() {
             shared.sync_batch(batch);
@@ -114,12 +116,12 @@ fn run_writer(shared: &Shared) {
 /// The thread that makes segments in advance: writing the zeros takes long.
 fn run_maker(shared: &Shared) {
     loop {
-        let mut core = shared.lock();
+        let mut core = shared.core.lock();
         if core.closed || core.dead().is_some() {
             return;
         }
         let Some(bytes) = core.start_spare() else {
-            drop(shared.make.wait(core).unwrap_or_else(PoisonError::into_inner));
+            shared.make.wait(&mut core);
             continue;
         };
         drop(core);
@@ -140,7 +142,7 @@ async fn run_task(shared: Arc<Shared>, delay: Duration) {
             shared.sync_batch(batch);
         }
         let finished = {
-            let core = shared.lock();
+            let core = shared.core.lock();
             core.dead().is_some() || core.closed
         };
         if finished {

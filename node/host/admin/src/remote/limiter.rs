@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_proto::Digest;
 use tokio::sync::oneshot;
 
@@ -44,15 +45,11 @@ impl Limiter {
         Arc::new(Self { max_failures, state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Admits a new connection. At a limit, it evicts the oldest one of the source with the most,
     /// so that idle connections cannot keep other clients out.
     pub fn admit(&self, peer: IpAddr) -> Pending {
         let (evict, pending) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.pending.retain(|(_, evict)| !evict.is_closed());
         state.pending.push((source(peer), evict));
         let mut counts = HashMap::<IpAddr, usize>::new();
@@ -71,7 +68,7 @@ impl Limiter {
 
     /// `None` if the token already has [`MAX_CONNECTIONS_PER_TOKEN`].
     pub fn admit_token(&self, token_hash: Digest) -> Option<TokenSlot> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.authenticated.retain(|(_, slot)| slot.strong_count() > 0);
         let open = state.authenticated.iter().filter(|(hash, _)| *hash == token_hash).count();
         (open < MAX_CONNECTIONS_PER_TOKEN).then(|| {
@@ -83,13 +80,13 @@ impl Limiter {
 
     /// How long a client must wait before its next attempt, if at all.
     pub fn retry_after(&self, peer: IpAddr, now: Instant) -> Option<Duration> {
-        let debt = self.state().forgiven_at.get(&source(peer))?.saturating_duration_since(now);
+        let debt = self.state.lock().forgiven_at.get(&source(peer))?.saturating_duration_since(now);
         let allowed = FAILURE_COST * self.max_failures.saturating_sub(1);
         debt.checked_sub(allowed).filter(|wait| !wait.is_zero())
     }
 
     pub fn record_failure(&self, peer: IpAddr, now: Instant) {
-        let (source, mut state) = (source(peer), self.state());
+        let (source, mut state) = (source(peer), self.state.lock());
         let sources = &mut state.forgiven_at;
         if sources.len() >= MAX_SOURCES
             && !sources.contains_key(&source)
@@ -145,7 +142,7 @@ mod tests {
         for number in 0..MAX_SOURCES as u32 + 10 {
             limiter.record_failure(Ipv4Addr::from_bits(number).into(), now);
         }
-        assert_eq!(limiter.state().forgiven_at.len(), MAX_SOURCES);
+        assert_eq!(limiter.state.lock().forgiven_at.len(), MAX_SOURCES);
         assert!(limiter.retry_after(worst, now).is_some());
     }
 

@@ -1,12 +1,13 @@
 //! Log lines of apps and roles, from every node to whoever asks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rung_admin::LogQuery;
 use rung_api::LogLine;
 use rung_host::Host;
@@ -127,7 +128,7 @@ async fn past(
             loop {
                 match timeout_at(deadline, source.recv()).await {
                     Ok(Some(Piece::Line(line))) => {
-                        newest.lock().unwrap_or_else(PoisonError::into_inner).add(line);
+                        newest.lock().add(line);
                     }
                     Ok(Some(Piece::PastEnds)) => return Some(source),
                     Ok(None) | Err(_) => return None,
@@ -136,7 +137,7 @@ async fn past(
         }
     });
     let following = join_all(reading).await.into_iter().flatten().collect();
-    (newest.into_inner().unwrap_or_else(PoisonError::into_inner), following)
+    (newest.into_inner(), following)
 }
 
 async fn merge(

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rung_api::{ChaosDone, Fault, FaultRequest};
 use rung_control_plane::state::{NodeRecord, State};
 use rung_host::Host;
@@ -104,7 +105,7 @@ impl Chaos {
             };
             rung_runtime::spawn(ends)
         });
-        let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ends = self.ends.lock();
         let before = match end {
             Some(end) => ends.insert(dc.to_owned(), end),
             None => ends.remove(dc),

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use rung_api::LogLine;
 use rung_proto::NodeId;
 
@@ -26,7 +26,7 @@ pub(crate) struct Kept {
 
 impl KeptLogs {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn add(&self, node: NodeId, line: LogLine) {

@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rung_host::machine::clock::now_ms;
 use rung_proto::Role;
 use tokio::sync::broadcast;
@@ -49,7 +50,7 @@ impl RoleLog {
 
     fn push(&self, line: RoleLine) {
         let line = Arc::new(line);
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
         kept.push_back(Arc::clone(&line));
         while kept.len() > KEPT * Role::ALL.len() {
             kept.pop_front();
@@ -61,7 +62,7 @@ impl RoleLog {
 
     /// The last lines of a role, oldest first.
     pub fn tail(&self, role: Role, count: usize) -> Vec<Arc<RoleLine>> {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.kept.lock();
         let mut lines: Vec<_> =
             kept.iter().rev().filter(|line| line.role == role).take(count).cloned().collect();
         lines.reverse();
@@ -70,7 +71,7 @@ impl RoleLog {
 
     /// The time from which no line has been dropped.
     pub(crate) fn retained_since_ms(&self) -> u64 {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.kept.lock();
         let oldest = kept.front().filter(|_| kept.len() >= KEPT * Role::ALL.len());
         oldest.map_or(self.started_ms, |line| line.at_ms)
     }

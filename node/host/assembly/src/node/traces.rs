@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use rung_api::TraceStep;
 use rung_host::Host;
 use rung_host::cluster::protocol::service;
@@ -44,7 +45,7 @@ pub struct Traces(Mutex<VecDeque<Step>>);
 
 impl Traces {
     fn push(&self, step: Step) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         if kept.len() >= KEPT {
             kept.pop_front();
         }
@@ -53,7 +54,7 @@ impl Traces {
 
     /// What is known here of a trace; `name` says how nodes are called.
     fn of(&self, trace: TraceId, name: impl Fn(Option<NodeId>) -> String) -> Vec<TraceStep> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.0.lock();
         let steps = kept.iter().filter(|step| step.trace == Some(trace));
         let told = |step: &Step| TraceStep {
             node: name(step.node),

@@ -2,11 +2,12 @@
 //! leader wherever it is.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use rung_consensus::{Consensus, Group, GroupConfig, GroupStatus, OpenError, ProposeError};
 use rung_control_plane::state::formats;
 use rung_control_plane::state::sealed::ClusterKey;
@@ -162,10 +163,7 @@ impl Control {
     }
 
     pub fn cluster_key(&self) -> Option<ClusterKey> {
-        match self.key.read() {
-            Ok(key) => key.clone(),
-            Err(poisoned) => poisoned.into_inner().clone(),
-        }
+        self.key.read().clone()
     }
 
     /// Keeps the key that opens the control group's secrets.
@@ -174,10 +172,7 @@ impl Control {
     /// When the disk fails.
     pub fn keep_key(&self, key: ClusterKey) -> Result<(), Failure> {
         self.data.write_private(KEY_FILE, key.as_bytes())?;
-        match self.key.write() {
-            Ok(mut kept) => *kept = Some(key),
-            Err(poisoned) => *poisoned.into_inner() = Some(key),
-        }
+        *self.key.write() = Some(key);
         Ok(())
     }
 
@@ -271,14 +266,8 @@ impl Control {
     async fn drop_replica(&self) -> Result<(), Failure> {
         self.consensus.remove(GROUP).await.map_err(|error| open_failure(&error))?;
         // Who does not vote has no business with secrets.
-        match self.published.secrets.write() {
-            Ok(mut secrets) => *secrets = Default::default(),
-            Err(poisoned) => *poisoned.into_inner() = Default::default(),
-        }
-        match self.key.write() {
-            Ok(mut key) => *key = None,
-            Err(poisoned) => *poisoned.into_inner() = None,
-        }
+        *self.published.secrets.write() = Default::default();
+        *self.key.write() = None;
         self.data.remove(KEY_FILE)
     }
 

@@ -1,10 +1,11 @@
 //! The control group's state machine: applies proposals and tells those who follow.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rung_consensus::{Committed, SnapshotSource, StateMachine};
 use rung_control_plane::state::secrets::Secrets;
 use rung_control_plane::{Delta, Machine, Proposal, State};
@@ -56,7 +57,7 @@ impl Published {
 
     /// The newest state, and on a voter the secrets as of the same entry.
     pub fn with_secrets(&self) -> (Arc<State>, Secrets) {
-        let secrets = self.secrets.read().unwrap_or_else(PoisonError::into_inner);
+        let secrets = self.secrets.read();
         (self.current(), secrets.clone())
     }
 }
@@ -81,7 +82,7 @@ impl ControlMachine {
 
     fn publish(&self) {
         // The lock is held until the state is published too, so that readers can get a matching pair.
-        let mut secrets = self.published.secrets.write().unwrap_or_else(PoisonError::into_inner);
+        let mut secrets = self.published.secrets.write();
         secrets.clone_from(&self.machine.secrets);
         // A node that joins the group may already know more by following than
         // the log that it is just being sent; the state never goes back.

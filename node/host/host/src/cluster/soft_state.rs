@@ -8,10 +8,11 @@
 pub mod actor;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_api::soft::patch::{self, Patch, PatchError};
 use rung_api::soft::{InstanceState, NodeSoftState, Shared};
 use rung_proto::{Incarnation, InstanceId, NodeId, Role};
@@ -83,7 +84,7 @@ impl SoftState {
     /// Like [`Self::update`]. Local reads see a batched change at once, watchers and peers later.
     pub fn report(&self, urgency: Urgency, edit: impl FnOnce(&mut NodeSoftState)) {
         self.mine.send_if_modified(|mine| {
-            let mut scratch = lock(&self.scratch);
+            let mut scratch = self.scratch.lock();
             let current = scratch.take().filter(|it| it.version == mine.version);
             let mut next = current.unwrap_or_else(|| (**mine).clone());
             edit(&mut next);
@@ -139,7 +140,7 @@ impl SoftState {
         from: (NodeId, Incarnation),
         patch: &Patch,
     ) -> Result<Option<Bytes>, PatchError> {
-        lock(&self.receivers).entry(from).or_default().apply(patch)
+        self.receivers.lock().entry(from).or_default().apply(patch)
     }
 
     /// Records the state that a peer has pushed. Returns once watchers can see it.
@@ -215,10 +216,6 @@ impl SoftState {
 /// Not generic, so that it is optimized even if its caller is not.
 pub fn decode(body: &[u8]) -> Result<NodeSoftState, CallRefusal> {
     super::protocol::decode(body)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

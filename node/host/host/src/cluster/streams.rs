@@ -1,9 +1,10 @@
 //! What other nodes may open streams for, by the kind of stream.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rung_transport::{MeshStream, PeerIdentity, StreamHandler, StreamKind};
 
 /// The node is starting or knows no such kind of stream.
@@ -37,7 +38,7 @@ impl StreamTable {
         kind: StreamKind,
         serve: impl Fn(PeerIdentity, Bytes, MeshStream) + Send + Sync + 'static,
     ) -> Result<(), StreamTaken> {
-        let mut kinds = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = self.0.write();
         if kinds.contains_key(&kind.0) {
             return Err(StreamTaken(kind.0));
         }
@@ -55,7 +56,7 @@ impl StreamTable {
     }
 
     fn find(&self, kind: StreamKind) -> Option<ServeStream> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&kind.0).cloned()
+        self.0.read().get(&kind.0).cloned()
     }
 }
 

@@ -9,9 +9,10 @@ mod secret_cache;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use rung_bundle::Manifest;
 use rung_bundle::manifest::project::SEALED_PREFIX;
@@ -80,7 +81,7 @@ impl Bindings {
         role: Role,
         variables: impl Fn(Process<'_>) -> Vec<(&'static str, String)> + Send + Sync + 'static,
     ) {
-        let mut providers = self.providers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut providers = self.providers.write();
         providers.insert(role, Box::new(variables));
     }
 }
@@ -134,7 +135,7 @@ impl AppEnvironment<'_> {
 
     fn provided(&self, instance: InstanceId, is_wanted: fn(Role) -> bool) -> Environment {
         let mut variables = Environment::new();
-        let providers = self.bindings.providers.read().unwrap_or_else(PoisonError::into_inner);
+        let providers = self.bindings.providers.read();
         let bound = providers.iter().filter(|(role, _)| !self.unbound.contains(role));
         for (role, provider) in bound.filter(|(role, _)| is_wanted(**role)) {
             let password = self.secrets.passwords.get(role).map(String::as_str);

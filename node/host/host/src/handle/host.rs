@@ -2,11 +2,12 @@
 //! they agreed on, and what they say of themselves.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
 use rung_consensus::Consensus;
 use rung_control_plane::View;
 use rung_membership::Membership;
@@ -155,7 +156,7 @@ impl Host {
 
     /// A role that does not work on this node; the leader places it elsewhere.
     pub fn report_broken(&self, role: Role, why: String) {
-        let mut broken = self.local.broken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut broken = self.local.broken.lock();
         broken.insert(role, why);
         let list = broken.iter().map(|(role, why)| (*role, why.clone())).collect();
         self.soft.update(|mine| mine.broken_roles = list);
@@ -166,7 +167,7 @@ impl Host {
         if role == Role::Control && self.control.published().is_outdated() {
             return;
         }
-        let mut broken = self.local.broken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut broken = self.local.broken.lock();
         if broken.remove(&role).is_some() {
             let list = broken.iter().map(|(role, why)| (*role, why.clone())).collect();
             self.soft.update(|mine| mine.broken_roles = list);
@@ -174,12 +175,12 @@ impl Host {
     }
 
     pub fn is_broken(&self, role: Role) -> bool {
-        self.local.broken.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&role)
+        self.local.broken.lock().contains_key(&role)
     }
 
     /// Roles that were given up here, and why.
     pub fn broken_roles(&self) -> BTreeMap<Role, String> {
-        self.local.broken.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.local.broken.lock().clone()
     }
 
     pub fn name(&self) -> &str {
@@ -191,12 +192,12 @@ impl Host {
     }
 
     pub fn identity(&self) -> NodeIdentity {
-        self.local.identity.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.local.identity.read().clone()
     }
 
     pub fn use_identity(&self, identity: NodeIdentity) {
         self.mesh.replace_identity(identity.clone());
-        *self.local.identity.write().unwrap_or_else(PoisonError::into_inner) = identity;
+        *self.local.identity.write() = identity;
     }
 
     /// Asks the leader of the control group, wherever it is.

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rung_bundle::manifest::ServiceLink;
 use rung_proto::{Code, Failure};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
@@ -40,7 +41,7 @@ impl Host {
             Failure::new(Code::PortTaken, what).because(error)
         };
         let ports = &self.offers.service_ports;
-        let mut listeners = ports.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = ports.listeners.lock();
         if !listeners.contains_key(&link.app) {
             let ip = PortSpec::loopback(0).address(&self.settings).ip();
             let listener = bind(ip, &link.app, ports.guard.get().copied()).map_err(failed)?;
@@ -64,7 +65,7 @@ impl Host {
     /// Releases the listeners that no process here needs, and returns the others by service.
     pub fn used_service_listeners(&self) -> BTreeMap<String, Arc<TcpListener>> {
         let ports = &self.offers.service_ports;
-        let mut listeners = ports.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listeners = ports.listeners.lock();
         // Read under the lock, so the state is not older than the one that a listener was bound for.
         let (state, mine) = (self.control.state(), self.soft.mine());
         let placed = state.service_uses().filter(|(node, _)| *node == self.id).map(|it| it.1);

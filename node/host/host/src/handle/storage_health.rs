@@ -12,10 +12,11 @@ pub mod startup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_api::Finding;
 use rung_api::soft::{Reversions, StorageFault};
 use rung_control_plane::queries::storage::FORMAT;
@@ -60,12 +61,8 @@ impl StorageHealth {
         }
     }
 
-    fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn report(&self, node: NodeId, kind: &str, finding: Finding, lifetime: Duration) {
-        self.faults().insert((node, kind.to_owned()), (finding, Instant::now() + lifetime));
+        self.faults.lock().insert((node, kind.to_owned()), (finding, Instant::now() + lifetime));
     }
 
     async fn call(&self, message: impl FnOnce(Reply<Bytes>) -> Message) -> Result<Bytes, Failure> {
@@ -96,7 +93,7 @@ impl Host {
     /// The report of a node that is down does not expire, because it explains why.
     fn publish_storage_faults(&self) {
         let members = self.membership.view();
-        let mut faults = self.storage_health.faults();
+        let mut faults = self.storage_health.faults.lock();
         faults.retain(|(node, _), (_, expiry)| {
             *expiry > Instant::now() || members.state(*node).is_some_and(|it| !it.is_active())
         });

@@ -190,10 +190,7 @@ impl LeaderRequests {
     }
 
     fn secrets(&self) -> Secrets {
-        match self.control.published().secrets.read() {
-            Ok(secrets) => secrets.clone(),
-            Err(poisoned) => poisoned.into_inner().clone(),
-        }
+        self.control.published().secrets.read().clone()
     }
 
     // Changes.

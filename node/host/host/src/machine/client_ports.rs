@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_net::{Listener, PoolConfig, Service, WorkerPool};
 use rung_proto::{Code, Failure, Role};
 use tokio::net::TcpStream;
@@ -44,7 +45,7 @@ impl ClientPorts {
     /// Registers the address on which the server of `port` listens while it runs.
     pub fn register<S>(&self, port: &Port<S>, address: SocketAddr) {
         let state = port.state.subscribe();
-        lock(&self.ports).insert(port.role, Arc::new(ClientPort { address, state }));
+        self.ports.lock().insert(port.role, Arc::new(ClientPort { address, state }));
     }
 
     /// The address of a role, if this node holds it now.
@@ -86,7 +87,7 @@ impl ClientPorts {
 
     #[tracing::instrument(skip(self, port), err(level = "warn"))]
     fn relay(&self, role: Role, port: &Arc<ClientPort>) -> io::Result<SocketAddr> {
-        let mut relays = lock(&self.relays);
+        let mut relays = self.relays.lock();
         if let Some((address, _)) = relays.get(&role) {
             return Ok(*address);
         }
@@ -101,12 +102,8 @@ impl ClientPorts {
     }
 
     fn get(&self, role: Role) -> Option<Arc<ClientPort>> {
-        lock(&self.ports).get(&role).cloned()
+        self.ports.lock().get(&role).cloned()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Relay(Arc<ClientPort>);

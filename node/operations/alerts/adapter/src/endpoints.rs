@@ -1,7 +1,6 @@
 //! The receivers' URLs and passwords, in memory only.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use rung_api::AlertEndpoint;
 use rung_control_plane::State;
 use rung_host::Host;
@@ -14,7 +13,7 @@ impl Endpoints {
     /// The endpoint that a receiver has in `state`, if this node has it.
     pub fn get(&self, state: &State, receiver: &str) -> Option<AlertEndpoint> {
         let wanted = state.alerting.receivers.get(receiver)?.version;
-        let (version, endpoint) = self.lock().get(receiver).cloned()?;
+        let (version, endpoint) = self.0.lock().get(receiver).cloned()?;
         (version == wanted).then_some(endpoint)
     }
 
@@ -22,26 +21,22 @@ impl Endpoints {
     pub async fn refresh(&self, host: &Host) {
         let state = host.control.state();
         let receivers = &state.alerting.receivers;
-        self.lock().retain(|name, _| receivers.contains_key(name));
+        self.0.lock().retain(|name, _| receivers.contains_key(name));
         let is_complete = || receivers.keys().all(|name| self.get(&state, name).is_some());
         if is_complete() {
             return;
         }
         // A voter has them itself, also without a quorum.
         if let Ok(endpoints) = host.leader_requests.alert_endpoints() {
-            self.lock().extend(endpoints);
+            self.0.lock().extend(endpoints);
         }
         if is_complete() {
             return;
         }
         match host.ask_leader(&LeaderRequest::AlertEndpoints).await {
-            Ok(LeaderAnswer::AlertEndpoints(endpoints)) => self.lock().extend(endpoints),
+            Ok(LeaderAnswer::AlertEndpoints(endpoints)) => self.0.lock().extend(endpoints),
             Ok(_) => {}
             Err(failure) => tracing::debug!(%failure, "the alert receivers are not known yet"),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, AlertEndpoints> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,12 +8,13 @@ use std::cell::Cell;
 use std::collections::{HashSet, VecDeque};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::iter::once;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use age::secrecy::ExposeSecret;
 use age::stream::{StreamReader, StreamWriter};
 use age::{DecryptError, EncryptError, Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
+use parking_lot::Mutex;
 pub use rung_backup_setup::AgeError;
 
 use crate::RecoveryKey;
@@ -77,15 +78,9 @@ struct PipeState {
     is_closed: bool,
 }
 
-impl Pipe {
-    fn state(&self) -> MutexGuard<'_, PipeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Read for Pipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.bytes.is_empty() && !state.is_closed {
             return Err(ErrorKind::WouldBlock.into());
         }
@@ -95,7 +90,7 @@ impl Read for Pipe {
 
 impl Write for Pipe {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.state().bytes.write(bytes)
+        self.0.lock().bytes.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -127,7 +122,7 @@ impl<R: Read> Encryptor<R> {
         };
         match io::copy(&mut self.plain.by_ref().take(CHUNK_BYTES), &mut writer)? {
             CHUNK_BYTES => self.writer = Some(writer),
-            _ => writer.finish()?.state().is_closed = true,
+            _ => writer.finish()?.0.lock().is_closed = true,
         }
         Ok(())
     }
@@ -168,21 +163,21 @@ impl Decryptor {
     pub fn update(&mut self, mut bytes: &[u8]) -> Result<Vec<u8>, AgeError> {
         if self.reader.is_none() {
             // The header's parser cannot resume, and has no size limit of its own.
-            let wanted = MAX_HEADER_BYTES - self.input.state().bytes.len();
+            let wanted = MAX_HEADER_BYTES - self.input.0.lock().bytes.len();
             let (head, rest) = bytes.split_at(wanted.min(bytes.len()));
-            self.input.state().bytes.extend(head);
+            self.input.0.lock().bytes.extend(head);
             if head.len() < wanted {
                 return Ok(Vec::new());
             }
             (self.reader, bytes) = (Some(self.read_header()?), rest);
         }
-        self.input.state().bytes.extend(bytes);
+        self.input.0.lock().bytes.extend(bytes);
         self.read_available()
     }
 
     /// Returns the rest of the plaintext.
     pub fn finish(mut self) -> Result<Vec<u8>, AgeError> {
-        self.input.state().is_closed = true;
+        self.input.0.lock().is_closed = true;
         self.read_available()
     }
 

@@ -81,7 +81,7 @@ fn store(disk: &Disk, job: Job) {
 }
 
 fn write(disk: &Disk, key: &[u8], object: &Object, data: Bytes) -> io::Result<()> {
-    let Some(body) = object.disk_body().filter(|body| disk.index().has(body.id)) else {
+    let Some(body) = object.disk_body().filter(|body| disk.index.read().has(body.id)) else {
         return Ok(());
     };
     let mut writer = FileWriter::create(&format::temporary_path(&disk.directory, body.id))?;

@@ -140,7 +140,7 @@ impl Disk {
         };
         let file = load().inspect_err(|error| self.discard(body.id, error)).ok()?;
         // The lock keeps a deleted file from staying open.
-        let index = self.index();
+        let index = self.index.read();
         if index.has(body.id) {
             self.open_files.insert(body.id, Arc::clone(&file));
         }

@@ -133,7 +133,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.disk.index_mut().reserved_bytes -= self.bytes;
+            self.disk.index.write().reserved_bytes -= self.bytes;
             self.disk.submit(Job::Delete(self.temporary_path()));
         }
     }

@@ -5,10 +5,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Larger files are read from the disk.
 const MAX_MEMORY_FILE_BYTES: u64 = 256 << 10;
@@ -127,7 +128,7 @@ impl Storage {
     }
 
     fn append(&self, source: &mut impl Read) -> io::Result<Content> {
-        let mut overflow = self.overflow.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overflow = self.overflow.lock();
         let file = match &*overflow {
             Some(file) => Arc::clone(file),
             None => Arc::clone(overflow.insert(Arc::new(tempfile::tempfile_in(&self.scratch)?))),

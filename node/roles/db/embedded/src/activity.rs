@@ -4,11 +4,12 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_api::SqlSession;
-use rung_db_wire::statistics::{lock, normal_form};
+use rung_db_wire::statistics::normal_form;
 use rung_shard::WriterHold;
 
 use crate::backend::{Call, Open, Operation};
@@ -60,7 +61,7 @@ impl Activity {
     pub(crate) fn register(self: &Arc<Self>, shard: &str) -> Arc<Session> {
         let (activity, shard) = (Arc::clone(self), shard.to_owned());
         let session = Arc::new(Session { activity, shard, transaction: Mutex::default() });
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         if sessions.len() == sessions.capacity() {
             sessions.retain(|it| it.strong_count() > 0);
         }
@@ -74,20 +75,20 @@ impl Activity {
     }
 
     pub fn past_blockers(&self) -> Vec<SqlSession> {
-        let past = lock(&self.past_blockers);
+        let past = self.past_blockers.lock();
         let recent = past.iter().filter(|it| it.locked_since.elapsed() < RETENTION);
         recent.map(|it| it.session.clone()).collect()
     }
 
     fn sample(&self) -> Vec<Sample> {
-        let sessions = Vec::from_iter(lock(&self.sessions).iter().filter_map(Weak::upgrade));
+        let sessions = Vec::from_iter(self.sessions.lock().iter().filter_map(Weak::upgrade));
         let mut waiting: HashMap<&str, u32> = HashMap::new();
         for session in &sessions {
-            let waits = lock(&session.transaction).as_ref().is_some_and(Transaction::waits);
+            let waits = session.transaction.lock().as_ref().is_some_and(Transaction::waits);
             *waiting.entry(&session.shard).or_default() += u32::from(waits);
         }
         let mut samples = Vec::from_iter(sessions.iter().filter_map(|it| {
-            lock(&it.transaction).as_ref()?.sample(&self.node, waiting[it.shard.as_str()])
+            it.transaction.lock().as_ref()?.sample(&self.node, waiting[it.shard.as_str()])
         }));
         samples.sort_by_key(|it| Reverse((it.session.blocked, it.session.age_ms)));
         samples.truncate(SqlSession::MAX_REPORTED);
@@ -96,7 +97,7 @@ impl Activity {
 
     /// Retains the longest hold of each statement. A transaction counts as its slowest statement.
     fn record_blockers(&self) {
-        let mut sampled = lock(&self.sampled);
+        let mut sampled = self.sampled.lock();
         if sampled.is_some_and(|at| at.elapsed() < SAMPLE_INTERVAL / 2) {
             return;
         }
@@ -104,7 +105,7 @@ impl Activity {
         drop(sampled);
         for mut new in self.sample().into_iter().filter(|it| it.session.blocked > 0) {
             new.session.age_ms = new.locked_since.elapsed().as_millis() as u64;
-            let mut past = lock(&self.past_blockers);
+            let mut past = self.past_blockers.lock();
             past.retain(|it| it.locked_since.elapsed() < RETENTION);
             if let Some(at) = past.iter().position(|it| it.locked_since == new.locked_since) {
                 let Sample { session: earlier, statement_age, .. } = past.remove(at);
@@ -176,7 +177,7 @@ impl Session {
             Operation::Read { call, .. } | Operation::Lock { call, .. } => (Some(call), false),
             other => (None, matches!(other, Operation::Commit)),
         };
-        let (mut open, now) = (lock(&self.transaction), Instant::now());
+        let (mut open, now) = (self.transaction.lock(), Instant::now());
         match (&mut *open, call) {
             (Some(open), call) => {
                 (open.active_since, open.needs_lock) = (Some(now), needs_lock);
@@ -220,7 +221,7 @@ impl Session {
     }
 
     pub fn end(&self) {
-        *lock(&self.transaction) = None;
+        *self.transaction.lock() = None;
     }
 
     /// Runs beside an operation that may wait for the write lock.
@@ -232,7 +233,7 @@ impl Session {
     }
 
     fn update(&self, change: impl FnOnce(&mut Transaction)) {
-        if let Some(open) = &mut *lock(&self.transaction) {
+        if let Some(open) = &mut *self.transaction.lock() {
             change(open);
         }
     }

@@ -2,9 +2,10 @@
 //! epoch. Whoever had locks in an earlier one is told, see `backend::route`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_runtime::ActivityGuard;
 use rung_shard::{CopyState, Shard};
 use rung_sql::advisory::{AdvisoryLocks, LockLife, SessionLocks};
@@ -17,7 +18,7 @@ pub struct LockTables(Mutex<HashMap<String, (u64, AdvisoryLocks)>>);
 
 impl LockTables {
     fn of(&self, database: &str, epoch: u64) -> AdvisoryLocks {
-        let mut tables = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tables = self.0.lock();
         let table = tables.entry(database.to_owned()).or_default();
         if table.0 != epoch {
             *table = (epoch, AdvisoryLocks::default());

@@ -2,8 +2,9 @@
 //! counts less and less.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// One in so many statements is looked at, by chance.
 pub(crate) const ONE_IN: u8 = 8;
@@ -38,7 +39,7 @@ impl Heat {
     /// A statement that was looked at took so long.
     pub(crate) fn add(&self, database: &str, table: String, key: String, took: Duration) {
         let spent_ms = took.as_secs_f64() * 1e3 * f64::from(ONE_IN);
-        let mut warm = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warm = self.0.lock();
         warm.cool(Instant::now());
         *warm.all.entry(database.to_owned()).or_default() += spent_ms;
         if warm.keys.len() >= MOST {
@@ -51,7 +52,7 @@ impl Heat {
 
     /// The hottest keys of a database, at most so many, and the time of all of them.
     pub fn of(&self, database: &str, most: usize) -> (Vec<HotKey>, f64) {
-        let mut warm = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warm = self.0.lock();
         warm.cool(Instant::now());
         let keys = warm.keys.iter().filter(|((of, _), _)| of == database);
         let mut keys: Vec<HotKey> = keys.map(|(_, key)| key.clone()).collect();
@@ -105,7 +106,7 @@ mod tests {
         let share = keys[0].spent_ms / all;
         assert!((0.1..0.13).contains(&share), "{share}");
 
-        let mut warm = heat.0.lock().unwrap();
+        let mut warm = heat.0.lock();
         let later = warm.cooled.unwrap() + HALF;
         warm.cool(later);
         assert!((0.49..0.51).contains(&(warm.all["shop"] / all)));

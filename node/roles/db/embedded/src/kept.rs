@@ -5,9 +5,10 @@
 //! later. The time in the comment bounds what no table tells, such as `now()`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rung_db_wire::Key;
 use rung_shard::{Token, Writes};
 
@@ -115,7 +116,7 @@ pub(crate) struct AllNews(Mutex<HashMap<String, Place>>);
 impl AllNews {
     /// Where the news of a database are.
     pub fn place(&self, database: &str) -> Place {
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = self.0.lock();
         match places.get(database) {
             Some(place) => Arc::clone(place),
             None => places.entry(database.to_owned()).or_default().clone(),

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use rung_db_wire::statistics::lock;
+use parking_lot::Mutex;
 use rung_db_wire::{Answers, Port};
 use rung_shard::{Directory, Shard};
 use rung_sql::Catalog;
@@ -72,15 +72,15 @@ pub(crate) struct Catalogs(Mutex<HashMap<String, Arc<Catalog>>>);
 
 impl Catalogs {
     pub fn get(&self, database: &str) -> Option<Arc<Catalog>> {
-        lock(&self.0).get(database).cloned()
+        self.0.lock().get(database).cloned()
     }
 
     pub fn keep(&self, database: &str, catalog: &Arc<Catalog>) {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         known.insert(database.to_owned(), Arc::clone(catalog));
     }
 
     pub fn forget(&self, database: &str) {
-        lock(&self.0).remove(database);
+        self.0.lock().remove(database);
     }
 }

@@ -1,9 +1,9 @@
 //! The log positions that each user has seen.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use rung_db_wire::statistics::lock;
+use parking_lot::Mutex;
 use rung_shard::Token;
 
 /// A user, with what its connections to this node have seen.
@@ -16,13 +16,13 @@ pub struct User {
 impl User {
     /// What this user has seen of a database.
     pub fn mark(&self, database: &str) -> Arc<Mark> {
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = self.marks.lock();
         marks.entry(database.to_owned()).or_default().clone()
     }
 
     /// What this user has seen of a database's other shards than the first.
     pub fn seen_of_others(&self, database: &str) -> Vec<Token> {
-        let marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let marks = self.marks.lock();
         let others = marks.iter().filter(|(name, _)| {
             name.strip_prefix(database).is_some_and(|rest| rest.starts_with('/'))
         });
@@ -43,7 +43,7 @@ pub struct Mark {
 
 impl Mark {
     pub fn get(&self) -> Option<Token> {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.seen.lock()
     }
 
     /// The later one of what was seen and `given`. One that was given and is of an
@@ -58,12 +58,12 @@ impl Mark {
 
     /// What was seen says nothing any more.
     pub fn forget(&self) {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.seen.lock() = None;
     }
 
     /// Takes a position that was seen. One of a newer generation replaces any other.
     pub fn observe(&self, token: Token) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         *seen = Some(seen.map_or(token, |seen| later(seen, token)));
     }
 }
@@ -81,12 +81,12 @@ pub struct Users(Mutex<HashMap<String, Arc<User>>>);
 impl Users {
     pub fn get(&self, name: &str) -> Arc<User> {
         let new = || Arc::new(User { name: name.to_owned(), marks: Mutex::default() });
-        Arc::clone(lock(&self.0).entry(name.to_owned()).or_insert_with(new))
+        Arc::clone(self.0.lock().entry(name.to_owned()).or_insert_with(new))
     }
 
     /// Forgets the users that no longer exist.
     pub fn retain(&self, exists: impl Fn(&str) -> bool) {
-        lock(&self.0).retain(|name, _| exists(name));
+        self.0.lock().retain(|name, _| exists(name));
     }
 }
 

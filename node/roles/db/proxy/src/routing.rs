@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::future::pending;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -228,7 +228,7 @@ fn only_reads(startup: &Startup) -> bool {
 }
 
 fn progress_of(shared: &Shared, database: &str) -> Arc<Progress> {
-    let mut all = shared.progress.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = shared.progress.lock();
     if !all.contains_key(database) {
         let places = shared.postgres.borrow().clone();
         all.retain(|known, _| places.contains_key(known));

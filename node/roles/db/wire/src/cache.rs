@@ -1,10 +1,11 @@
 //! A bounded cache of query results. Each engine decides whether an entry is still valid.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
 
 /// What an answer takes besides its rows.
@@ -54,20 +55,16 @@ impl<T> Answers<T> {
         Self { most, all: Mutex::new(all) }
     }
 
-    fn all(&self) -> MutexGuard<'_, All<T>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The answer, if it was kept for no longer than it may be.
     pub fn get(&self, key: &Key, time: Duration) -> Option<Arc<T>> {
-        let mut all = self.all();
+        let mut all = self.all.lock();
         let kept = all.kept.get(key).filter(|kept| kept.since.elapsed() < time);
         kept.map(|kept| Arc::clone(&kept.answer))
     }
 
     /// Keeps an answer that was asked for at that time, and takes so many bytes.
     pub fn put(&self, key: Key, answer: T, since: Instant, size: usize) {
-        let (mut all, size) = (self.all(), size + OVERHEAD);
+        let (mut all, size) = (self.all.lock(), size + OVERHEAD);
         all.bytes += size;
         let entry = Entry { answer: Arc::new(answer), since, size };
         if let Some(before) = all.kept.put(key, entry) {
@@ -82,7 +79,7 @@ impl<T> Answers<T> {
 
     /// Who has the lock executes the query.
     pub fn turn(&self, key: Key) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.all();
+        let mut all = self.all.lock();
         if all.turns.len() >= 1024 {
             all.turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         }
@@ -91,7 +88,7 @@ impl<T> Answers<T> {
 
     /// Bytes that are kept.
     pub fn bytes(&self) -> usize {
-        self.all().bytes
+        self.all.lock().bytes
     }
 }
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use rung_proto::NodeId;
 use rung_proto::format::FORMAT;
 use rung_scram::ScramVerifier;
@@ -148,13 +149,9 @@ impl Port {
         })
     }
 
-    fn places(&self) -> MutexGuard<'_, HashMap<i32, Taken>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A place for a connection of a user, if one is left.
     pub fn place(self: &Arc<Self>, user: &str) -> Option<Place> {
-        let mut places = self.places();
+        let mut places = self.places.lock();
         if !has_room(&places, user, self.config.limits.connections) {
             return None;
         }
@@ -212,26 +209,29 @@ impl Port {
 
     /// Clients that are connected now.
     pub fn connections(&self) -> usize {
-        self.places().len()
+        self.places.lock().len()
     }
 
     /// The same for each user.
     pub fn connections_by_user(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        self.places().values().for_each(|it| *counts.entry(it.user.to_string()).or_default() += 1);
+        self.places
+            .lock()
+            .values()
+            .for_each(|it| *counts.entry(it.user.to_string()).or_default() += 1);
         counts
     }
 
     /// Closes the connection of an embedded database's client. Returns whether it is on this node.
     pub fn terminate(&self, database: &str, process: i32) -> bool {
-        let places = self.places();
+        let places = self.places.lock();
         let place = places.get(&process).filter(|it| *it.user == *database);
         place.inspect(|it| it.cancellation.terminate()).is_some()
     }
 
     /// Returns whether a client of this node has that key.
     pub fn cancel_here(&self, process: i32, secret: i32) -> bool {
-        let places = self.places();
+        let places = self.places.lock();
         let found = places.values().find(|taken| taken.key == (process, secret));
         let cancellation = found.map(|taken| taken.cancellation.clone());
         drop(places);
@@ -259,7 +259,7 @@ impl Place {
         let mut key = (self.process, self.secret);
         if let Some(process) = server {
             key = (process, (self.secret & !NODE_HINT) | (self.process & NODE_HINT));
-            self.port.places().entry(self.process).and_modify(|taken| taken.key = key);
+            self.port.places.lock().entry(self.process).and_modify(|taken| taken.key = key);
         }
         crate::encode::backend_key(out, key.0, key.1);
     }
@@ -271,7 +271,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.port.places().remove(&self.process);
+        self.port.places.lock().remove(&self.process);
     }
 }
 

@@ -4,9 +4,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use rung_proto::NodeId;
 use rung_proto::trace::{self, TraceId};
 
@@ -229,7 +229,7 @@ impl Statistics {
         if self.slow_from.is_some_and(|from| took >= from) {
             self.remember_slow(&normal_form(ended.text), ended);
         }
-        let mut statements = lock(&self.statements);
+        let mut statements = self.statements.lock();
         if let Some(known) = statements.get_mut(&ended.hash) {
             known.add(took, failed);
             return;
@@ -261,7 +261,7 @@ impl Statistics {
             statement = text,
             "slow statement"
         );
-        let mut slow = lock(&self.slow);
+        let mut slow = self.slow.lock();
         if slow.len() >= MAX_SLOW {
             slow.pop_front();
         }
@@ -278,7 +278,7 @@ impl Statistics {
 
     /// The statements that took most time together, at most so many.
     pub fn top(&self, most: usize) -> Vec<StatementStatistics> {
-        let mut all: Vec<_> = lock(&self.statements).values().cloned().collect();
+        let mut all: Vec<_> = self.statements.lock().values().cloned().collect();
         all.sort_by(|a, b| b.total.cmp(&a.total).then_with(|| a.text.cmp(&b.text)));
         all.truncate(most);
         all
@@ -286,7 +286,7 @@ impl Statistics {
 
     /// The last slow statements, oldest first.
     pub fn slow(&self) -> Vec<SlowStatement> {
-        lock(&self.slow).iter().cloned().collect()
+        self.slow.lock().iter().cloned().collect()
     }
 }
 
@@ -306,10 +306,6 @@ fn forget_cheapest(statements: &mut HashMap<u64, StatementStatistics>) {
     let (_, limit, _) = totals.select_nth_unstable(tenth);
     let limit = *limit;
     statements.retain(|_, known| known.total > limit);
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Tells of a statement for a request that is traced.

@@ -4,11 +4,12 @@ mod file_store;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use md5::{Digest, Md5};
+use parking_lot::Mutex;
 use rung_system::now_ms;
 
 use crate::{
@@ -46,7 +47,7 @@ impl MemoryBucket {
 
     /// Makes every operation fail with `failure`, until it is reset to `None`.
     pub fn set_failure(&self, failure: Option<BucketError>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).failure = failure;
+        self.0.lock().failure = failure;
     }
 
     fn run<'a, T>(
@@ -54,7 +55,7 @@ impl MemoryBucket {
         operation: impl FnOnce(&mut State) -> Result<T, BucketError> + Send + 'a,
     ) -> Outcome<'a, T> {
         Box::pin(async move {
-            let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.0.lock();
             state.failure.clone().map_or_else(|| operation(&mut state), Err)
         })
     }

@@ -2,17 +2,18 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use fuser::Errno;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use rung_bucket::Content;
 use tokio::runtime::Handle;
 use tracing::Instrument;
 
-use crate::volume::{Result, errno, lock};
+use crate::volume::{Result, errno};
 
 /// The unit in which a bucket verifies checksums.
 const BLOCK_BYTES: u64 = 1 << 20;
@@ -65,13 +66,13 @@ impl BlockCache {
     /// Drops the block that a sequential reader has left behind. Returns whether the block before
     /// `index` was read.
     fn advance(&self, key: u64, index: u64) -> bool {
-        let mut blocks = lock(&self.blocks);
+        let mut blocks = self.blocks.lock();
         blocks.retain(|block| block.key != key || block.index + 2 != index);
         blocks.iter().any(|block| block.key == key && block.index + 1 == index)
     }
 
     fn block(&self, key: u64, content: &Arc<dyn Content>, size: u64, index: u64) -> Fetch {
-        let mut blocks = lock(&self.blocks);
+        let mut blocks = self.blocks.lock();
         let cached = blocks.iter().position(|block| (block.key, block.index) == (key, index));
         let block = cached.and_then(|position| blocks.remove(position)).unwrap_or_else(|| {
             let range = index * BLOCK_BYTES..((index + 1) * BLOCK_BYTES).min(size);
@@ -89,7 +90,7 @@ impl BlockCache {
     }
 
     pub fn remove(&self, key: u64) {
-        lock(&self.blocks).retain(|block| block.key != key);
+        self.blocks.lock().retain(|block| block.key != key);
     }
 }
 

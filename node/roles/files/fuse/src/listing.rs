@@ -1,15 +1,16 @@
 //! Reading directories, one page of keys at a time.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use fuser::{Errno, FileType, INodeNo, ReplyDirectory};
+use parking_lot::Mutex;
 use rung_bucket::{ListQuery, Listing};
 
 use crate::metadata::Metadata;
 use crate::names::MAX_NAME_BYTES;
-use crate::volume::{Result, Volume, errno, lock};
+use crate::volume::{Result, Volume, errno};
 
 const MAX_OPEN_DIRECTORIES: usize = 512;
 const PAGE_KEYS: usize = 256;
@@ -25,7 +26,7 @@ pub(crate) struct Listings {
 
 impl Listings {
     pub fn open(&self) -> Result<u64> {
-        let mut cursors = lock(&self.cursors);
+        let mut cursors = self.cursors.lock();
         if cursors.len() >= MAX_OPEN_DIRECTORIES {
             return Err(Errno::ENFILE);
         }
@@ -35,7 +36,7 @@ impl Listings {
     }
 
     pub fn close(&self, handle: u64) {
-        lock(&self.cursors).remove(&handle);
+        self.cursors.lock().remove(&handle);
     }
 }
 
@@ -91,7 +92,7 @@ impl Volume {
         offset: u64,
         reply: &mut ReplyDirectory,
     ) -> Result<()> {
-        let cursor = lock(&self.listings.cursors).get(&handle).cloned().ok_or(Errno::EBADF)?;
+        let cursor = self.listings.cursors.lock().get(&handle).cloned().ok_or(Errno::EBADF)?;
         let mut cursor = cursor.lock().await;
         if offset == 0 || offset < cursor.offset {
             *cursor = Cursor::new();

@@ -2,17 +2,17 @@
 //! All locks of a mount share one lease.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use fuser::Errno;
+use parking_lot::Mutex;
 use rung_bucket::{BucketError, FileId, LockChange};
 use tokio::sync::Notify;
 
 use crate::changes::Kind;
 use crate::handle::Handle;
 use crate::upload::Trigger;
-use crate::volume::{Result, Volume, errno, lock};
+use crate::volume::{Result, Volume, errno};
 
 const MIN_POLL: Duration = Duration::from_millis(2);
 const MAX_POLL: Duration = Duration::from_millis(100);
@@ -101,23 +101,23 @@ impl Table {
 }
 
 impl Locks {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
-    }
-
     /// Makes a request known to [`Locks::interrupt`], until [`Volume::lock_file`] returns.
     pub fn register(&self, request: u64) {
-        self.table().requests.insert(request, false);
+        self.table.lock().requests.insert(request, false);
     }
 
     pub fn interrupt(&self, request: u64) {
-        self.table().requests.entry(request).and_modify(|is_interrupted| *is_interrupted = true);
+        self.table
+            .lock()
+            .requests
+            .entry(request)
+            .and_modify(|is_interrupted| *is_interrupted = true);
         self.changed.notify_waiters();
     }
 
     /// Returns the token for [`Volume::unlock`]. From now on, even `LOCK_NB` waits for the lock.
     pub fn begin_unlock(&self, handle: Handle) -> Option<u64> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let (token, own) = table.locks.iter_mut().find(|it| it.1.handle == handle)?;
         std::mem::take(&mut own.is_settled).then_some(*token)
     }
@@ -125,7 +125,7 @@ impl Locks {
     /// The lease on which an upload depends. An append replaces nothing, so it depends only on the
     /// locks of its own file.
     pub fn fence(&self, version: u64, kind: Kind) -> std::result::Result<Option<u64>, BucketError> {
-        let (table, mut lease) = (self.table(), None);
+        let (table, mut lease) = (self.table.lock(), None);
         let is_recent = table.revoked_at.is_some_and(|at| at.elapsed() < OTHER_FILES_FENCE);
         for lock in table.locks.values() {
             let is_own = lock.version == Some(version);
@@ -140,7 +140,7 @@ impl Locks {
     }
 
     fn remove(&self, token: u64, is_orphan: bool) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.locks.remove(&token);
         table.has_orphans |= is_orphan;
         self.changed.notify_waiters();
@@ -150,7 +150,7 @@ impl Locks {
 impl Volume {
     pub async fn lock_file(&self, request: LockRequest) -> Result<()> {
         let result = self.wait_for_lock(&request).await;
-        self.locks.table().requests.remove(&request.id);
+        self.locks.table.lock().requests.remove(&request.id);
         result
     }
 
@@ -159,7 +159,7 @@ impl Volume {
         let (version, mut waited) = (file.as_ref().map(|it| it.version), Duration::ZERO);
         loop {
             let changed = self.locks.changed.notified();
-            let step = self.locks.table().next_step(request, version)?;
+            let step = self.locks.table.lock().next_step(request, version)?;
             match step {
                 Step::Done => return Ok(()),
                 Step::Unlock => self.unlock(self.locks.begin_unlock(request.handle)).await?,
@@ -184,7 +184,7 @@ impl Volume {
     }
 
     fn check_interrupt(&self, request: &LockRequest) -> Result<()> {
-        let is_interrupted = self.locks.table().requests.get(&request.id) == Some(&true);
+        let is_interrupted = self.locks.table.lock().requests.get(&request.id) == Some(&true);
         if is_interrupted && request.may_wait { Err(Errno::EINTR) } else { Ok(()) }
     }
 
@@ -197,12 +197,12 @@ impl Volume {
     ) -> Result<bool> {
         let granted = async {
             let Some((store, file)) = self.bucket.file_store().zip(file) else { return Ok(true) };
-            let known = self.locks.table().lease;
+            let known = self.locks.table.lock().lease;
             let lease = match known {
                 Some(lease) => lease,
                 None => {
                     let new = store.create_lease().await.map_err(errno)?;
-                    *self.locks.table().lease.get_or_insert(new)
+                    *self.locks.table.lock().lease.get_or_insert(new)
                 }
             };
             let (version, is_exclusive) = (file.version, request.is_exclusive);
@@ -211,12 +211,12 @@ impl Volume {
                 Err(BucketError::Locked | BucketError::LeaseRevoked) => return Ok(false),
                 changed => changed.map_err(errno)?,
             }
-            self.locks.table().locks.entry(token).and_modify(|it| it.lease = Some(lease));
+            self.locks.table.lock().locks.entry(token).and_modify(|it| it.lease = Some(lease));
             self.refresh(request.ino, file).await.map(|()| true)
         };
         let granted = granted.await;
         if granted == Ok(true) {
-            self.locks.table().locks.entry(token).and_modify(|it| it.is_settled = true);
+            self.locks.table.lock().locks.entry(token).and_modify(|it| it.is_settled = true);
             self.locks.changed.notify_waiters();
         } else {
             self.locks.remove(token, granted.is_err());
@@ -251,7 +251,7 @@ impl Volume {
     /// it would no longer be protected.
     pub async fn unlock(&self, token: Option<u64>) -> Result<()> {
         let describe = |it: &Lock| (it.ino, it.handle, it.is_exclusive, it.lease);
-        let found = token.and_then(|token| self.locks.table().locks.get(&token).map(describe));
+        let found = token.and_then(|token| self.locks.table.lock().locks.get(&token).map(describe));
         let Some((token, (ino, handle, is_exclusive, lease))) = token.zip(found) else {
             return Ok(());
         };
@@ -284,14 +284,14 @@ impl Volume {
 
     pub async fn renew_lease(&self) {
         let (lease, change) = {
-            let mut table = self.locks.table();
+            let mut table = self.locks.table.lock();
             let is_needed = std::mem::take(&mut table.has_orphans) || !table.locks.is_empty();
             let Some(lease) = table.lease.filter(|_| is_needed) else { return };
             let held = table.locks.keys().copied().collect();
             (lease, LockChange::Retain { held, through: table.last_token })
         };
         if self.change_locks(lease, change).await.is_err() {
-            self.locks.table().has_orphans = true;
+            self.locks.table.lock().has_orphans = true;
         }
     }
 
@@ -303,7 +303,7 @@ impl Volume {
         let Some(store) = self.bucket.file_store() else { return Ok(()) };
         let result = store.change_locks(lease, change).await;
         if result == Err(BucketError::LeaseRevoked) {
-            let mut table = self.locks.table();
+            let mut table = self.locks.table.lock();
             if table.lease.take_if(|current| *current == lease).is_some() {
                 table.revoked_at = Some(Instant::now());
                 let lost = table.locks.values().find(|it| it.lease == Some(lease)).map(|it| it.ino);

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use fuser::{Errno, FileAttr};
+use parking_lot::{Mutex, MutexGuard};
 use rung_bucket::{Bucket, BucketError, LEASE_DURATION, Object};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, RwLock};
@@ -106,7 +107,7 @@ impl Volume {
     }
 
     pub fn inodes(&self) -> MutexGuard<'_, Inodes> {
-        lock(&self.inodes)
+        self.inodes.lock()
     }
 
     /// Excludes other changes to an inode's content and attributes.
@@ -121,10 +122,6 @@ impl Volume {
         let inode = inodes.get(ino)?;
         Ok(inode.metadata.to_stat(ino, self.owner, inode.key().is_ok()))
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Logs the errors whose cause `EIO` would hide.

@@ -1,11 +1,12 @@
 //! Verification of Signature Version 4, in headers and in presigned URLs.
 
 use std::borrow::Cow;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use parking_lot::RwLock;
 use rung_sigv4::{
     ALGORITHM, CanonicalRequest, SigningKey, UNSIGNED_PAYLOAD, canonical_query, encode_path,
 };
@@ -26,12 +27,12 @@ pub struct KeyCache(RwLock<Vec<Arc<SigningKey>>>);
 
 impl KeyCache {
     fn find(&self, scope: &str, matches: impl Fn(&SigningKey) -> bool) -> Option<Arc<SigningKey>> {
-        let keys = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.0.read();
         keys.iter().rfind(|key| key.scope() == scope && matches(key)).cloned()
     }
 
     fn insert(&self, key: Arc<SigningKey>) {
-        let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.write();
         if keys.len() == MAX_CACHED_KEYS {
             keys.remove(0);
         }

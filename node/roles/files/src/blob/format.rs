@@ -6,12 +6,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::str::FromStr;
-use std::sync::Mutex;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::state::lock;
 
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 pub(crate) const HASH_BYTES: usize = blake3::OUT_LEN;
@@ -125,7 +123,7 @@ impl FrameBuffer {
         if len < FRAME_BYTES / 2 {
             return Self { bytes: vec![0; len], len };
         }
-        let pooled = lock(&POOL).pop();
+        let pooled = POOL.lock().pop();
         Self { bytes: pooled.unwrap_or_else(|| vec![0; FRAME_BYTES]), len }
     }
 }
@@ -145,7 +143,7 @@ impl AsMut<[u8]> for FrameBuffer {
 impl Drop for FrameBuffer {
     fn drop(&mut self) {
         if self.bytes.len() == FRAME_BYTES {
-            let mut pool = lock(&POOL);
+            let mut pool = POOL.lock();
             if pool.len() < MAX_POOLED {
                 pool.push(std::mem::take(&mut self.bytes));
             }

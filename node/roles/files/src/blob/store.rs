@@ -5,16 +5,16 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_system::durable;
 use tokio::sync::Notify;
 
 use super::format::{Blob, BlobId};
 use crate::protocol::DiskSpace;
-use crate::state::lock;
 
 /// The number of subdirectories.
 pub(crate) const FOLDERS: u8 = 64;
@@ -45,7 +45,7 @@ impl Disk {
 
     /// Whether [`Self::is_full`] needs a new measurement.
     pub fn is_stale(&self) -> bool {
-        lock(&self.measured).is_none_or(|at| at.elapsed() > MAX_MEASUREMENT_AGE)
+        self.measured.lock().is_none_or(|at| at.elapsed() > MAX_MEASUREMENT_AGE)
     }
 
     /// Does not block.
@@ -58,7 +58,7 @@ impl Disk {
         let disk = rustix::fs::statvfs(dir)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         self.is_full.store(free < self.keep_free, Relaxed);
-        *lock(&self.measured) = Some(Instant::now());
+        *self.measured.lock() = Some(Instant::now());
         Ok(free)
     }
 }
@@ -147,7 +147,7 @@ impl BlobStore {
 
     /// Creates the directories, and deletes the partial files of an earlier process.
     pub fn prepare(&self) -> io::Result<()> {
-        let mut prepared = lock(&self.prepared);
+        let mut prepared = self.prepared.lock();
         if !*prepared {
             unless_missing(fs::remove_dir_all(self.dir.join(TEMPORARY)))?;
             for path in self.subdirectories() {
@@ -184,13 +184,13 @@ impl BlobStore {
     }
 
     pub fn is_receiving(&self, id: BlobId) -> bool {
-        lock(&self.receiving).contains_key(&id)
+        self.receiving.lock().contains_key(&id)
     }
 
     /// The size of a synced file that is not known to be damaged.
     fn intact_size(&self, id: BlobId) -> Option<u64> {
         let size = fs::metadata(self.path(id)).ok()?.len();
-        (!self.is_receiving(id) && !lock(&self.suspects).contains_key(&id)).then_some(size)
+        (!self.is_receiving(id) && !self.suspects.lock().contains_key(&id)).then_some(size)
     }
 
     pub fn has(&self, blob: Blob) -> bool {
@@ -203,7 +203,7 @@ impl BlobStore {
         if is_missing && (self.is_receiving(blob.id) || self.path(blob.id).exists()) {
             return;
         }
-        let mut suspects = lock(&self.suspects);
+        let mut suspects = self.suspects.lock();
         if suspects.len() < MAX_SUSPECTS && suspects.insert(blob.id, blob).is_none() && !is_missing
         {
             self.damaged.fetch_add(1, Relaxed);
@@ -213,15 +213,15 @@ impl BlobStore {
     }
 
     pub fn suspects(&self) -> Vec<Blob> {
-        lock(&self.suspects).values().copied().collect()
+        self.suspects.lock().values().copied().collect()
     }
 
     pub fn clear_suspect(&self, id: BlobId) {
-        lock(&self.suspects).remove(&id);
+        self.suspects.lock().remove(&id);
     }
 
     pub fn count_added(&self, blob: Blob) {
-        let usage = &mut lock(&self.usage)[usize::from(folder_of(blob.id))];
+        let usage = &mut self.usage.lock()[usize::from(folder_of(blob.id))];
         (usage.files, usage.bytes) = (usage.files + 1, usage.bytes + blob.file_size());
     }
 
@@ -248,7 +248,7 @@ impl BlobStore {
         listing.seen.files += files.len() as u64;
         listing.seen.bytes += files.iter().map(|(_, size)| size).sum::<u64>();
         if files.len() < max {
-            lock(&self.usage)[usize::from(listing.folder)] = listing.seen;
+            self.usage.lock()[usize::from(listing.folder)] = listing.seen;
             *listing = Listing::new(listing.folder + 1);
         }
         Ok(files)
@@ -263,15 +263,15 @@ impl BlobStore {
     pub fn delete(&self, (id, size): (BlobId, u64)) -> io::Result<()> {
         unless_missing(fs::remove_file(self.path(id)))?;
         self.clear_suspect(id);
-        lock(&self.usage)[usize::from(folder_of(id))].remove_file(size);
+        self.usage.lock()[usize::from(folder_of(id))].remove_file(size);
         Ok(())
     }
 
     /// Removes the directories. Fails rather than delete a blob that has just arrived.
     pub fn remove_empty(&self) -> io::Result<()> {
         self.prepare()?;
-        let mut prepared = lock(&self.prepared);
-        if !lock(&self.receiving).is_empty() {
+        let mut prepared = self.prepared.lock();
+        if !self.receiving.lock().is_empty() {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         *prepared = false;

@@ -15,7 +15,7 @@ use super::fan_out::FanOut;
 use super::format::{Blob, BlobId, CHUNK_BYTES};
 use crate::meta::MAX_INLINE_BYTES;
 use crate::protocol::{Mutation, NewContent, Response, expect_response};
-use crate::state::{BucketState, Node, lock};
+use crate::state::{BucketState, Node};
 
 /// Divides a frame.
 const BATCH_BYTES: u64 = 256 << 10;
@@ -104,7 +104,7 @@ impl AsRef<[u8]> for Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if lock(&self.state.staged).remove(&self.id) {
+        if self.state.staged.lock().remove(&self.id) {
             let (state, id) = (Arc::clone(&self.state), self.id);
             // If this fails, the row expires.
             let release = async move { drop(state.mutate(Mutation::Release(id)).await) };
@@ -148,7 +148,7 @@ impl BucketState {
     ) -> Result<Staged, BucketError> {
         let blob = Blob { id: BlobId::random(), size };
         let input = Input { body, rest: Bytes::new() };
-        lock(&self.staged).insert(blob.id);
+        self.staged.lock().insert(blob.id);
         let mut reservation =
             Reservation { state: Arc::clone(self), id: blob.id, content: Vec::new() };
         let reserved = self.mutate(reserve(blob)).await.map_err(|refusal| {
@@ -158,7 +158,7 @@ impl BucketState {
                     BucketError::Unavailable("its primary does not respond".to_owned())
                 }
                 error => {
-                    lock(&self.staged).remove(&blob.id);
+                    self.staged.lock().remove(&blob.id);
                     error
                 }
             }

@@ -13,7 +13,6 @@ use rustix::fs::{Advice, fadvise};
 
 use super::format::Blob;
 use super::store::BlobStore;
-use crate::state::lock;
 
 /// Writeback is started after this many bytes, so that the final sync is short.
 const WRITEBACK_BYTES: u64 = 4 << 20;
@@ -36,7 +35,7 @@ pub(crate) struct BlobWriter {
 impl BlobWriter {
     /// Does not block.
     pub fn new(store: &Arc<BlobStore>, blob: Blob) -> Self {
-        *lock(&store.receiving).entry(blob.id).or_default() += 1;
+        *store.receiving.lock().entry(blob.id).or_default() += 1;
         store.changed.notify_one();
         Self { store: Arc::clone(store), blob, file: None, written: 0, flushed: 0, reserved: 0 }
     }
@@ -125,7 +124,7 @@ impl Drop for BlobWriter {
                 Err(_) => discard(),
             }
         }
-        let mut receiving = lock(&self.store.receiving);
+        let mut receiving = self.store.receiving.lock();
         match receiving.get_mut(&self.blob.id) {
             Some(writers) if *writers > 1 => *writers -= 1,
             _ => drop(receiving.remove(&self.blob.id)),

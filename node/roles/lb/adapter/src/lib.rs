@@ -19,12 +19,13 @@ mod visit;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rung_admin::{Answer, RoleRequest};
 use rung_api::{Finding, LogSearch};
 use rung_budget::{Budget, Usage};
@@ -201,11 +202,11 @@ impl NodeRole for LbRole {
     fn accepts_visitors(&self) -> bool {
         let has_routes = self.routed.borrow().as_ref().is_some_and(|it| !it.is_empty());
         let is_open = self.port.server().is_some_and(|it| it.closed().is_empty());
-        has_routes && is_open && self.closing().since.is_none()
+        has_routes && is_open && self.closing.lock().since.is_none()
     }
 
     fn announce(&self, tenure: Tenure) -> Duration {
-        let mut closing = self.closing();
+        let mut closing = self.closing.lock();
         closing.is_shutdown |= tenure == Tenure::Shutdown;
         let is_closing = closing.is_shutdown || tenure == Tenure::Released;
         closing.since = is_closing.then(|| closing.since.unwrap_or_else(Instant::now));
@@ -253,10 +254,6 @@ impl LbRole {
         let (host, cache, certificates) = (Arc::clone(host), Arc::clone(cache), Default::default());
         let closing = Mutex::default();
         Arc::new(Self { host, role, cache, routed, port, certificates, closing, shared })
-    }
-
-    fn closing(&self) -> MutexGuard<'_, Closing> {
-        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Where the balancer listens, and where it keeps its files.

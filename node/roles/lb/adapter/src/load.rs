@@ -1,7 +1,6 @@
 //! What the balancer has to do for each app, for whoever chooses how many instances it has.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use rung_api::soft::AppLoad;
 use rung_control_plane::State;
 use rung_host::Host;
@@ -27,7 +26,7 @@ pub struct Reports(Mutex<[Vec<AppLoad>; 3]>);
 
 impl Reports {
     pub fn publish(&self, host: &Host, source: Source, loads: Vec<AppLoad>) {
-        let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.0.lock();
         reports[source as usize] = loads;
         host.soft.update(|mine| mine.loads = reports.concat());
     }

@@ -2,11 +2,12 @@
 //!
 //! While no request is queued, taking and freeing a slot costs a few atomic operations and no lock.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use rung_budget::{Budget, Permit, Tenant};
 use rung_proto::InstanceId;
 use tokio::sync::oneshot;
@@ -77,7 +78,7 @@ impl Slots {
     }
 
     pub(super) fn update<R>(&self, change: impl FnOnce(&mut Limiter) -> R) -> R {
-        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = self.limiter.lock();
         let result = change(&mut limiter);
         self.limit.store(limiter.limit(), SeqCst);
         self.is_congested.store(limiter.is_congested(), Relaxed);
@@ -213,8 +214,7 @@ impl RequestQueue {
 
     /// `change` gets the time.
     pub(super) fn edit<R>(&self, change: impl FnOnce(&mut Admission<Waiter>, u64) -> R) -> R {
-        let mut admission: MutexGuard<'_, _> =
-            self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut admission = self.admission.lock();
         let result = change(&mut admission, self.ms(Instant::now()));
         self.len.store(admission.len(), SeqCst);
         self.overloaded_until_ms.store(admission.overloaded_until_ms(), Relaxed);

@@ -1,8 +1,9 @@
 //! Which jobs the processes of apps have in hand, so that none is ended with one.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rung_proto::InstanceId;
 use tokio::sync::watch;
 
@@ -18,12 +19,8 @@ struct Instance {
 pub struct Instances(Mutex<HashMap<InstanceId, Arc<Instance>>>);
 
 impl Instances {
-    fn lock(&self) -> MutexGuard<'_, HashMap<InstanceId, Arc<Instance>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn get(&self, id: InstanceId) -> Arc<Instance> {
-        self.lock().entry(id).or_default().clone()
+        self.0.lock().entry(id).or_default().clone()
     }
 
     /// Whether new jobs go to a process. When this returns, none does that is not
@@ -42,7 +39,7 @@ impl Instances {
     }
 
     pub fn all(&self) -> BTreeMap<InstanceId, usize> {
-        let all = self.lock();
+        let all = self.0.lock();
         all.iter().map(|(id, instance)| (*id, *instance.jobs.borrow())).collect()
     }
 
@@ -54,7 +51,7 @@ impl Instances {
 
     /// Forgets who has gone and is asked about by nobody.
     fn tidy(&self) {
-        self.lock().retain(|_, instance| {
+        self.0.lock().retain(|_, instance| {
             Arc::strong_count(instance) > 1
                 || *instance.is_on_hold.borrow()
                 || instance.jobs.receiver_count() > 0

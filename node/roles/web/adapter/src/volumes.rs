@@ -8,9 +8,10 @@ mod transfer;
 mod uploader;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_api::soft::{InstanceState, VolumeStatus};
 use rung_backup::{Backups, StoreKind, Target};
 use rung_control_plane::State;
@@ -87,13 +88,9 @@ impl Volumes {
         })
     }
 
-    fn directories(&self) -> MutexGuard<'_, BTreeMap<u64, Directory>> {
-        self.directories.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn directory(&self, app: &str, id: u64) -> Directory {
         let new = || Directory::new(rung_web::volume::path(&self.host.data.join("web"), app, id));
-        self.directories().entry(id).or_insert_with(new).clone()
+        self.directories.lock().entry(id).or_insert_with(new).clone()
     }
 
     fn report(&self, id: u64, edit: impl FnOnce(&mut VolumeStatus)) {
@@ -190,7 +187,7 @@ impl Manager {
                 self.poll.set(Duration::ZERO);
             }
         }
-        volumes.directories().retain(|id, _| all.contains_key(id) || *id >= state.next_id);
+        volumes.directories.lock().retain(|id, _| all.contains_key(id) || *id >= state.next_id);
         Ok(())
     }
 

@@ -16,7 +16,7 @@ mod tool;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 pub use check::NetworkFault;
@@ -24,6 +24,7 @@ pub use dns::answer_locally;
 pub(crate) use dns::resolver_config;
 pub use link::Link;
 pub(crate) use link::Ports;
+use parking_lot::Mutex;
 pub use relay::{Peers, Routes, forward, reset};
 use rung_net::{PoolConfig, WorkerPool};
 use rustix::net::netlink::SocketAddrNetlink;
@@ -119,7 +120,7 @@ impl NodeNetwork {
         is_sandboxed: bool,
         ports: Ports,
     ) -> Result<Link, NetworkError> {
-        let (mut state, _machine) = (self.state(), tool::lock_machine()?);
+        let (mut state, _machine) = (self.state.lock(), tool::lock_machine()?);
         self.is_in_use.send_replace(true);
         state.attach((user, is_sandboxed), ports)
     }
@@ -140,7 +141,7 @@ impl NodeNetwork {
 
     /// Adapts to the machine's network, or undoes all changes after its last container. Blocks.
     pub fn maintain(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !*self.is_in_use.borrow() {
             return;
         }
@@ -152,7 +153,7 @@ impl NodeNetwork {
 
     /// Undoes the changes when the node stops, unless another node needs them. Blocks.
     pub fn close(&self) {
-        let veths = std::mem::take(&mut self.state().veths);
+        let veths = std::mem::take(&mut self.state.lock().veths);
         for name in veths {
             // The kernel may have removed it.
             let _ = tool::run("ip", &format!("link del {name}"), "");
@@ -165,16 +166,12 @@ impl NodeNetwork {
     /// # Errors
     /// With the first fault.
     pub fn check(&self) -> Result<(), NetworkFault> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(subnet) = state.subnet_in_use() else { return Ok(()) };
         let _machine = tool::lock_machine().map_err(NetworkError::from)?;
         state.nat.apply(subnet)?;
         let user = rung_bundle::owners::unassigned(0);
         check::run(&state.attach((user, true), Ports::One(check::PROBE_PORT))?)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

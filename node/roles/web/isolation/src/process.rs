@@ -8,9 +8,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_proto::InstanceId;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -126,13 +126,13 @@ impl SessionFile {
 
     /// The processes that were last started for an instance.
     pub fn get(&self, id: InstanceId) -> Option<Family> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner).sessions.get(&id.0).cloned()
+        self.record.lock().sessions.get(&id.0).cloned()
     }
 
     /// Ends the processes of one instance, or of all.
     pub fn kill(&self, id: Option<InstanceId>) {
         let families: Vec<Family> = {
-            let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+            let record = self.record.lock();
             let wanted = record.sessions.iter().filter(|(of, _)| id.is_none_or(|id| id.0 == **of));
             wanted.map(|(_, family)| family.clone()).collect()
         };
@@ -140,7 +140,7 @@ impl SessionFile {
     }
 
     fn change(&self, edit: impl FnOnce(&mut BTreeMap<u64, Family>)) -> io::Result<()> {
-        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut record = self.record.lock();
         edit(&mut record.sessions);
         let bytes = serde_json::to_vec(&*record).map_err(io::Error::other)?;
         // Not synced: after a loss of power there are no processes either.

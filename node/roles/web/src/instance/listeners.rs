@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::procfs::{self, ListenerError, Socket};
 
@@ -28,23 +29,19 @@ impl Listeners {
     ) -> Result<(), ListenerError> {
         let check =
             |sockets: &[Socket]| procfs::check_listeners(sockets, &own, address, allow_public);
-        let verified = std::mem::take(&mut *lock(&self.0));
+        let verified = std::mem::take(&mut *self.0.lock());
         let passes = |(at, sockets): &(Instant, Vec<Socket>)| {
             at.elapsed() < MAX_AGE && check(sockets).is_ok()
         };
-        let is_verified = own.is_subset(&verified) && lock(&RECENT).as_ref().is_some_and(passes);
+        let is_verified = own.is_subset(&verified) && RECENT.lock().as_ref().is_some_and(passes);
         if !is_verified {
             let (at, sockets) = (Instant::now(), procfs::listeners());
             check(&sockets)?;
-            *lock(&RECENT) = Some((at, sockets));
+            *RECENT.lock() = Some((at, sockets));
         }
-        *lock(&self.0) = own;
+        *self.0.lock() = own;
         Ok(())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

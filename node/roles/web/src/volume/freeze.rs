@@ -1,10 +1,11 @@
 //! Suspends all processes that use a volume, so that a backup sees a single instant.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use rung_proto::InstanceId;
 use rustix::process::Signal;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
@@ -32,7 +33,7 @@ pub(crate) struct Barriers(Mutex<BTreeMap<String, Arc<RwLock<Mounters>>>>);
 
 impl Barriers {
     pub fn of(&self, app: &str) -> Arc<RwLock<Mounters>> {
-        let mut apps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut apps = self.0.lock();
         Arc::clone(apps.entry(app.to_owned()).or_default())
     }
 }

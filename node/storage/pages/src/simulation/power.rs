@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::vfs;
 
@@ -88,35 +90,35 @@ impl Power {
 
     /// Lets something fail so many operations from now.
     pub fn fail_after(&self, operations: u64, failure: Failure) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.failure = Some((state.operations + operations, failure));
     }
 
     /// Ends the process that uses the files: whatever it still tries fails.
     pub fn kill_process(&self) {
-        self.state().dead = true;
+        self.state.lock().dead = true;
     }
 
     /// Another process uses the files, which are as the former one, that is gone,
     /// left them: what was not synced is seen, and may still be lost.
     pub fn restart_process(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.dead, state.failure) = (false, None);
     }
 
     /// Operations that changed or synced files so far.
     pub fn operations(&self) -> u64 {
-        self.state().operations
+        self.state.lock().operations
     }
 
     /// Whether the power is gone, or the process.
     pub fn is_dead(&self) -> bool {
-        self.state().dead
+        self.state.lock().dead
     }
 
     /// Whether a failure was due and has happened.
     pub fn has_failed(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.dead || state.failure.is_some_and(|(at, _)| state.operations >= at)
     }
 
@@ -126,7 +128,7 @@ impl Power {
     /// # Panics
     /// If the directory cannot be written.
     pub fn cut(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.dead = true;
         let names = state.names_left();
         let files: Vec<(PathBuf, Vec<u8>)> =
@@ -143,21 +145,21 @@ impl Power {
     }
 
     pub(crate) fn write(&self, path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.operation(true)?;
         state.change(path, Change::Write(offset, bytes.to_vec()));
         Ok(())
     }
 
     pub(crate) fn truncate(&self, path: &Path, bytes: u64) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.operation(false)?;
         state.change(path, Change::Cut(bytes));
         Ok(())
     }
 
     pub(crate) fn sync(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.operation(false)?;
         let fails =
             state.failure.is_some_and(|(at, what)| what == Failure::Sync && state.operations >= at);
@@ -173,7 +175,7 @@ impl Power {
     }
 
     pub(crate) fn sync_dir(&self) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.operation(false)?;
         state.durable_names = state.names.clone();
         state.changed_names.clear();
@@ -181,11 +183,11 @@ impl Power {
     }
 
     pub(crate) fn created(&self, path: &Path) {
-        self.state().inode(path);
+        self.state.lock().inode(path);
     }
 
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.operation(false)?;
         if state.names.remove(path).is_some() {
             state.changed_names.push(NameChange::Remove(path.to_path_buf()));
@@ -194,7 +196,7 @@ impl Power {
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.operation(false)?;
         let inode = state.inode(from);
         state.names.remove(from);
@@ -202,10 +204,6 @@ impl Power {
         // One change of the directory: both or nothing.
         state.changed_names.push(NameChange::Set(to.to_path_buf(), inode));
         Ok(())
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

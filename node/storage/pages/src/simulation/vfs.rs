@@ -9,8 +9,9 @@ use std::mem::size_of;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::ptr;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
+use parking_lot::Mutex;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use super::power::Power;
@@ -25,13 +26,13 @@ static SUPPLIES: LazyLock<Mutex<HashMap<PathBuf, Weak<Power>>>> = LazyLock::new(
 
 /// Files in the directory are under this power from now on.
 pub(super) fn supply(dir: &Path, power: &Arc<Power>) {
-    let mut supplies = SUPPLIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut supplies = SUPPLIES.lock();
     supplies.retain(|_, power| power.strong_count() > 0);
     supplies.insert(dir.to_path_buf(), Arc::downgrade(power));
 }
 
 fn power_of(path: &Path) -> Option<Arc<Power>> {
-    let supplies = SUPPLIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let supplies = SUPPLIES.lock();
     supplies.get(path.parent()?)?.upgrade()
 }
 

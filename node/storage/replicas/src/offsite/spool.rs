@@ -3,8 +3,9 @@
 //! The spool holds about one file. While that awaits its upload, the log retains what follows.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rung_pages::archive::{
     ArchiveError, ArchiveId, ArchiveWriter, BaseJob, ChainEnd, WriterOptions,
 };
@@ -66,7 +67,7 @@ impl Spool {
         let writer = Arc::clone(&self.writer);
         self.state = SpoolState::default();
         let written = blocking(move || {
-            let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut writer = writer.lock();
             let result = work(&mut writer).map_err(archive_failure)?;
             let state = SpoolState {
                 next_index: writer.next_index(),

@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::functions::{Context as Call, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
@@ -26,17 +27,13 @@ struct Rows {
 }
 
 impl Noted {
-    fn lock(&self) -> MutexGuard<'_, Rows> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Another statement begins.
     pub fn clear(&self) {
-        *self.lock() = Rows::default();
+        *self.0.lock() = Rows::default();
     }
 
     fn note(&self, row: u128) -> Result<(), SqlError> {
-        let rows = &mut self.lock().all;
+        let rows = &mut self.0.lock().all;
         if rows.len() >= MAXIMUM_ROWS {
             return Err(SqlError::new(
                 SqlState::LIMIT_EXCEEDED,
@@ -49,7 +46,7 @@ impl Noted {
     }
 
     fn check(&self, row: u128) -> Result<(), SqlError> {
-        if !self.lock().all.contains(&row) {
+        if !self.0.lock().all.contains(&row) {
             return Ok(());
         }
         Err(SqlError::new(
@@ -101,12 +98,12 @@ fn register_updates(connection: &Connection, noted: &Noted) -> rusqlite::Result<
     let flags = FunctionFlags::SQLITE_UTF8;
     let own = noted.clone();
     connection.create_scalar_function("rung_updates_row", -1, flags, move |call| {
-        own.lock().updated = Some(hash_of(call));
+        own.0.lock().updated = Some(hash_of(call));
         Ok(true)
     })?;
     let own = noted.clone();
     connection.create_scalar_function("rung_was_updated", -1, flags, move |call| {
-        Ok(own.lock().updated == Some(hash_of(call)))
+        Ok(own.0.lock().updated == Some(hash_of(call)))
     })
 }
 

@@ -1,7 +1,6 @@
 //! How SQLite calls a function, and what the function sees of it.
 
-use std::sync::MutexGuard;
-
+use parking_lot::MutexGuard;
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{Value, ValueRef};

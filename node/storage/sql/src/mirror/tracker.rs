@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::null_mut;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, ffi};
 
@@ -170,24 +171,20 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    fn changed(&self) -> MutexGuard<'_, Result<ChangedRows, Interruption>> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the recording and frees its memory.
     pub fn stop(&self, reason: Interruption) {
-        let mut changed = self.changed();
+        let mut changed = self.changed.lock();
         *changed = Err(changed.as_ref().err().copied().unwrap_or(reason));
     }
 
     pub fn interruption(&self) -> Option<Interruption> {
-        self.changed().as_ref().err().copied()
+        self.changed.lock().as_ref().err().copied()
     }
 
     /// Adds the changes since [`Executor::take_changes`], and retains them for its next call. A
     /// snapshot that was opened in between includes an unknown part of them.
     pub fn add_recent(&self, rows: &mut ChangedRows) -> Result<(), Interruption> {
-        let changed = self.changed();
+        let changed = self.changed.lock();
         for (table, keys) in &changed.as_ref().map_err(|it| *it)?.tables {
             rows.tables.entry(Arc::clone(table)).or_default().extend(keys.iter().cloned());
         }
@@ -195,7 +192,7 @@ impl Tracker {
     }
 
     fn record(&self, table: &str, rowid: i64, column: impl Fn(c_int) -> Option<KeyValue>) {
-        let mut changed = self.changed();
+        let mut changed = self.changed.lock();
         let Ok(rows) = &mut *changed else { return };
         let found = self.tables.get_key_value(table).and_then(|(name, table)| {
             let key = table.positions.iter().map(|it| column(*it)).collect::<Option<Vec<_>>>()?;
@@ -254,7 +251,7 @@ impl Executor {
         } else if self.catalog()?.version != tracker.catalog.version {
             tracker.stop(Interruption::Schema);
         }
-        Ok(tracker.changed().as_mut().map(std::mem::take).map_err(|it| *it)?)
+        Ok(tracker.changed.lock().as_mut().map(std::mem::take).map_err(|it| *it)?)
     }
 }
 

@@ -1,7 +1,9 @@
 //! The sequence values that a primary has issued, including those of uncommitted transactions.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Generations retained per sequence. An older one continues from its stored value.
 const MAX_GENERATIONS: usize = 16;
@@ -20,11 +22,11 @@ pub struct SequenceValues(Arc<Mutex<HashMap<i64, Generations>>>);
 impl SequenceValues {
     /// Makes every sequence continue from its stored value.
     pub fn forget(&self) {
-        self.lock().clear();
+        self.0.lock().clear();
     }
 
     pub(super) fn forget_one(&self, oid: i64) {
-        self.lock().remove(&oid);
+        self.0.lock().remove(&oid);
     }
 
     /// Calls `update` with the last issued value, under a lock.
@@ -34,7 +36,7 @@ impl SequenceValues {
         version: u64,
         update: impl FnOnce(&mut Option<i64>) -> T,
     ) -> T {
-        let mut sequences = self.lock();
+        let mut sequences = self.0.lock();
         let generations = sequences.entry(oid).or_default();
         let since = generations.range(..=version).next_back().map_or(0, |(since, _)| *since);
         update(generations.entry(since).or_default())
@@ -43,7 +45,7 @@ impl SequenceValues {
     /// Begins a generation that continues from the stored value if `restarts`, and otherwise from
     /// the previous generation.
     pub(crate) fn begin_generation(&self, oid: i64, version: u64, restarts: bool) {
-        let mut sequences = self.lock();
+        let mut sequences = self.0.lock();
         let generations = sequences.entry(oid).or_default();
         let last = generations.range(..=version).next_back().and_then(|(_, last)| *last);
         generations.insert(version, last.filter(|_| !restarts));
@@ -54,11 +56,7 @@ impl SequenceValues {
 
     /// Discards the generations of rolled-back changes, before their versions are used again.
     pub(crate) fn discard_after(&self, version: u64) {
-        let mut sequences = self.lock();
+        let mut sequences = self.0.lock();
         sequences.values_mut().for_each(|it| it.retain(|since, _| *since <= version));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<i64, Generations>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

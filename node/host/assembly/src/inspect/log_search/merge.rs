@@ -1,8 +1,7 @@
 //! Merges the results of all nodes: the past lines by time, the gaps, then live lines.
 
-use std::sync::{Mutex, PoisonError};
-
 use futures_util::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use rung_api::{GapReason, LogGap, LogRecord, LogSearch};
 use rung_logs::Newest;
 use tokio::sync::mpsc;
@@ -28,7 +27,7 @@ pub(super) async fn merge(
     let past = Mutex::new(Past { lines, gaps: Vec::new() });
     let reading = sources.into_iter().map(|source| read_past(source, &past, deadline));
     let live = join_all(reading).await;
-    for record in past.into_inner().unwrap_or_else(PoisonError::into_inner).into_records(wanted) {
+    for record in past.into_inner().into_records(wanted) {
         out.send(record).await.map_err(|_| Stopped)?;
     }
     if wanted.follow {
@@ -42,7 +41,7 @@ async fn read_past(mut source: Source, past: &Mutex<Past>, deadline: Instant) ->
     let mut is_down = false;
     loop {
         let item = timeout_at(deadline, source.1.recv()).await;
-        let mut past = past.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut past = past.lock();
         match item {
             Ok(Some(Item::Record(LogRecord::Line(line)))) => past.lines.push(line),
             Ok(Some(Item::Record(LogRecord::Gap(gap)))) => {

@@ -1,10 +1,11 @@
 //! The actor that pushes this node's soft state to its peers and records theirs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_api::soft::NodeSoftState;
 use rung_api::soft::patch::{self, Encoded};
 use rung_proto::{Incarnation, NodeId, encoding};
@@ -13,7 +14,7 @@ use rung_transport::{CallError, Lane};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
-use super::{RETRY, lock};
+use super::RETRY;
 use crate::cluster::observe::Cluster;
 use crate::cluster::protocol::service;
 
@@ -108,7 +109,7 @@ impl SoftStateActor {
                 || cx.spawn(push(Arc::clone(cluster), peer.node, peer.incarnation, encoder));
             self.pushers.entry((peer.node, peer.incarnation)).or_insert_with(start);
         }
-        lock(&cluster.soft.receivers).retain(|peer, _| self.pushers.contains_key(peer));
+        cluster.soft.receivers.lock().retain(|peer, _| self.pushers.contains_key(peer));
         cluster.soft.others.send_if_modified(|others| {
             let forgotten = others.keys().any(|node| !view.members.contains_key(node));
             if forgotten {
@@ -140,7 +141,7 @@ struct Encoder {
 
 impl Encoder {
     fn encode(&self, state: &NodeSoftState) -> Arc<Encoded> {
-        let mut latest = lock(&self.latest);
+        let mut latest = self.latest.lock();
         if latest.version < state.version {
             let mut state = state.clone();
             state.limit_to(self.format);

@@ -205,7 +205,7 @@ impl Monitor {
         self.skips_samples = is_idle
             && self.samples.is_multiple_of(SAMPLES_PER_HEARTBEAT)
             && self.latency.is_healthy()
-            && self.host.storage_health.faults().is_empty();
+            && self.host.storage_health.faults.lock().is_empty();
         if self.skips_samples {
             let skipped = SAMPLE * (SAMPLES_PER_HEARTBEAT as u32 - 1);
             self.timer.set_at(rung_sched::tick_within(SAMPLE) + skipped);

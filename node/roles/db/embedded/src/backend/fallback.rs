@@ -1,10 +1,11 @@
 //! Decides when reads at `prefer-current` stop waiting for a primary.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rung_db_wire::Cancellation;
 use rung_shard::Cancel;
 use rung_sql::Context;
@@ -23,13 +24,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Outage(Mutex<Option<Instant>>);
 
 impl Outage {
-    fn last_read(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether a read falls back without waiting.
     pub(super) fn applies(&self) -> bool {
-        self.last_read().as_mut().map(|at| *at = Instant::now()).is_some()
+        self.0.lock().as_mut().map(|at| *at = Instant::now()).is_some()
     }
 }
 
@@ -38,7 +35,7 @@ struct Probing(Arc<Outage>);
 
 impl Drop for Probing {
     fn drop(&mut self) {
-        *self.0.last_read() = None;
+        *self.0.0.lock() = None;
     }
 }
 
@@ -56,13 +53,13 @@ impl Backend {
             if backend.probe_until(&context, || is_overdue() || outage.applies()).await {
                 return false;
             }
-            if outage.last_read().replace(Instant::now()).is_none() {
+            if outage.0.lock().replace(Instant::now()).is_none() {
                 let database = &context.database;
                 tracing::warn!(%database, "no primary responds, so reads may be stale");
                 let probing = Probing(outage);
                 tokio::spawn(async move {
                     let is_idle =
-                        || probing.0.last_read().is_none_or(|at| at.elapsed() > IDLE_TIMEOUT);
+                        || probing.0.0.lock().is_none_or(|at| at.elapsed() > IDLE_TIMEOUT);
                     backend.probe_until(&context, is_idle).await;
                     drop(probing);
                 });

@@ -12,9 +12,10 @@ use std::fs::File;
 use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_api::DatabaseRole;
 use tokio::time::timeout;
 
@@ -141,18 +142,17 @@ pub(crate) async fn restore_with(
     write!(script, "{privileges}{epilogue}").map_err(|error| Problem::because("a file", error))?;
     let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
     let collector = Arc::clone(&skipped);
-    let consume =
-        move |line: &str| collector.lock().unwrap_or_else(PoisonError::into_inner).consume(line);
+    let consume = move |line: &str| collector.lock().consume(line);
     roles::provide(home, database, &mapping.roles).await?;
     let replaced =
         replace(home, &primary(home, true), database, &mapping.roles, script, consume).await;
     let created = Vec::from_iter(mapping.created().iter().map(|it| &*it.name));
-    let is_rolled_back = skipped.lock().unwrap_or_else(PoisonError::into_inner).error.is_some();
+    let is_rolled_back = skipped.lock().error.is_some();
     if replaced.is_err() && is_rolled_back && !created.is_empty() {
         // If this fails too, they remain without privileges.
         let _ = roles::remove(home, database, &created).await;
     }
-    let seen = std::mem::take(&mut *skipped.lock().unwrap_or_else(PoisonError::into_inner));
+    let seen = std::mem::take(&mut *skipped.lock());
     let (notes, error) = (seen.notes, seen.error);
     let replaced = replaced.map_err(|problem| match (error, problem.0.split_once("): ")) {
         (Some(error), Some((failed, tail))) if !tail.contains(&error) => {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::server::home::Home;
 
@@ -20,11 +21,11 @@ static MADE: Mutex<BTreeSet<(Mistake, PathBuf)>> = Mutex::new(BTreeSet::new());
 
 /// From now on this copy makes that mistake.
 pub fn mistake(home: &Home, mistake: Mistake) {
-    let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut made = MADE.lock();
     made.insert((mistake, home.path().to_owned()));
 }
 
 pub(crate) fn makes(home: &Home, mistake: Mistake) -> bool {
-    let made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
+    let made = MADE.lock();
     made.contains(&(mistake, home.path().to_owned()))
 }

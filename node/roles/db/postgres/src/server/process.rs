@@ -7,9 +7,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_cgroups::{Groups, OOM_SCORE};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::sync::oneshot;
@@ -99,7 +100,7 @@ pub struct Tail(Arc<Mutex<VecDeque<String>>>);
 
 impl Tail {
     pub fn push(&self, line: &str) {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if !line.trim().is_empty() {
             lines.push_back(line.to_owned());
         }
@@ -109,7 +110,7 @@ impl Tail {
     }
 
     pub fn text(&self) -> String {
-        let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = self.0.lock();
         lines.iter().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
 }
@@ -241,14 +242,14 @@ mod tests {
         let lines = Arc::clone(&heard);
         let (said, ready) = mpsc::channel();
         let log = move |line: &str| {
-            lines.lock().unwrap().push(line.to_owned());
+            lines.lock().push(line.to_owned());
             let _ = said.send(());
         };
         let child =
             spawn(shell("trap 'exit 7' TERM; echo up >&2; while :; do sleep 0.05; done"), log);
         let child = child.unwrap();
         ready.recv().unwrap();
-        assert_eq!(*heard.lock().unwrap(), ["up"]);
+        assert_eq!(*heard.lock(), ["up"]);
         child.signal(Signal::TERM);
         assert_eq!(child.exited.blocking_recv().unwrap().code(), Some(7));
         assert!(spawn(Command::new("/does/not/exist"), |_| {}).is_err());

@@ -4,12 +4,13 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use rung_postgres::{LAST_CHANCE, when_woken};
 use rung_runtime::{Activity, ActivityGuard};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
@@ -84,12 +85,12 @@ impl Relay {
             None | Some(Tie::Transaction) => Some(LAST_CHANCE),
             Some(_) => Some(Duration::ZERO),
         };
-        let mut guard = self.activity_guard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.activity_guard.lock();
         self.activity.update(&mut guard, grace);
     }
 
     pub fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     /// Passes on what client and server say until one of them is gone, or `ends` resolves and

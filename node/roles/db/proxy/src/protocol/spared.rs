@@ -3,11 +3,12 @@
 //! A statement says itself for how long that holds. Its request and its answer are taken as
 //! they are on the wire, so nothing of them has to be understood.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rung_db_wire::statistics::Completed;
 use rung_postgres::wire::{HEADER, header, split};
 use rung_proto::trace::TraceId;
@@ -109,15 +110,11 @@ impl Spared {
         self.shelf.as_ref().is_some_and(|shelf| shelf.routes_reads())
     }
 
-    fn heard(&self) -> std::sync::MutexGuard<'_, Option<Heard>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the first request of what a client says if it is answered from here. If not, the
     /// server's answer may be kept.
     pub async fn take(&self, said: &mut BytesMut, memory: &Mutex<Memory>) -> bool {
         let Some(shelf) = &self.shelf else { return false };
-        let memory = || memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let memory = || memory.lock();
         let asked = {
             let memory = memory();
             let request = memory.may_be_told().then(|| request(said, &memory)).flatten();
@@ -140,12 +137,12 @@ impl Spared {
                 said.advance(length);
                 // The client is owed it, like what a server has said.
                 memory().is_telling = true;
-                *self.answer.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+                *self.answer.lock() = Some(answer);
                 self.is_there.notify_one();
                 true
             }
             Found::Nothing(keep) => {
-                *self.heard() = Some(Heard { bytes: BytesMut::new(), read: 0, keep });
+                *self.heard.lock() = Some(Heard { bytes: BytesMut::new(), read: 0, keep });
                 false
             }
             Found::Bypass => false,
@@ -155,7 +152,7 @@ impl Spared {
     /// The next answer from here. It ends with the status of a transaction.
     pub async fn next(&self) -> Bytes {
         loop {
-            let answer = self.answer.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let answer = self.answer.lock().take();
             match answer {
                 Some(answer) => return answer,
                 None => self.is_there.notified().await,
@@ -165,7 +162,7 @@ impl Spared {
 
     /// Notes what a server has told the client.
     pub fn hear(&self, bytes: &[u8]) {
-        let mut slot = self.heard();
+        let mut slot = self.heard.lock();
         let Some(heard) = slot.as_mut() else { return };
         heard.bytes.extend_from_slice(bytes);
         match end(&heard.bytes, &mut heard.read) {
@@ -181,7 +178,7 @@ impl Spared {
 
     /// The server says no more.
     pub fn end(&self) {
-        *self.heard() = None;
+        *self.heard.lock() = None;
     }
 }
 

@@ -1,11 +1,12 @@
 //! A node's pool of sessions on one server, and its queue of waiting clients.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use rung_postgres::wire::Startup;
 use tokio::sync::{OnceCell, oneshot};
 
@@ -148,25 +149,21 @@ impl<S: Session> Drop for Slot<S> {
 }
 
 impl<S: Session> Pool<S> {
-    fn state(&self) -> MutexGuard<'_, State<S>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The number of slots that clients hold.
     pub fn lent(&self) -> usize {
-        let state = self.state();
+        let state = self.0.lock();
         state.used - state.idle.len()
     }
 
     pub fn is_exhausted(&self) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         state.idle.is_empty() && state.used >= state.size.max(1)
     }
 
     /// Applies the node's share of a budget: closes the idle sessions beyond it, or admits waiting
     /// clients. With `None`, the next request specifies the size again.
     pub fn resize(self: &Arc<Self>, share: Option<usize>) -> PoolLoad {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         (state.share, state.size) = (share, share.unwrap_or(state.size));
         while state.used > state.size && state.idle.pop_front().is_some() {
             state.used -= 1;
@@ -189,7 +186,7 @@ impl<S: Session> Pool<S> {
         preference: impl Fn(&S) -> u8,
     ) -> oneshot::Receiver<Slot<S>> {
         let ((grant, granted), thread) = (oneshot::channel(), thread::current().id());
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let size = state.share.unwrap_or(size);
         state.size = size;
         state.peak = state.peak.max(state.clients() + 1);
@@ -218,14 +215,14 @@ impl<S: Session> Pool<S> {
 
     /// Takes back a session that was pinned, or closes it if the pool is full.
     pub fn adopt(self: &Arc<Self>, shared: &Arc<Shared>, session: Box<PooledSession<S>>) {
-        self.state().used += 1;
+        self.0.lock().used += 1;
         self.start_sweeper(shared);
         self.release(Some(session));
     }
 
     fn release(self: &Arc<Self>, mut session: Option<Box<PooledSession<S>>>) {
         loop {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             let fits = state.used <= state.size;
             let Some(waiter) = fits.then(|| state.next_waiter(session.as_deref())).flatten() else {
                 match session.filter(|_| fits) {
@@ -243,7 +240,7 @@ impl<S: Session> Pool<S> {
 
     /// Closes idle sessions that have expired or whose server was replaced, until none is open.
     pub fn start_sweeper(self: &Arc<Self>, shared: &Arc<Shared>) {
-        if std::mem::replace(&mut self.state().has_sweeper, true) {
+        if std::mem::replace(&mut self.0.lock().has_sweeper, true) {
             return;
         }
         let (pool, shared) = (Arc::clone(self), Arc::clone(shared));
@@ -255,7 +252,7 @@ impl<S: Session> Pool<S> {
     }
 
     fn sweep(&self, shared: &Shared) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let before = state.idle.len();
         state.idle.retain(|(it, since)| since.elapsed() < IDLE_TIMEOUT && it.is_current(shared));
         state.used -= before - state.idle.len();

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::mem::{swap, take};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use rung_db_wire::{Place, Refused, SqlError, SqlState, WireStream, failed_request, fatal};
 use rung_postgres::Connection;
 use rung_postgres::wire::{Startup, is_one_request};
@@ -63,7 +64,7 @@ impl Session for Backend {
 impl Pools {
     pub fn profile(&self, startup: Startup) -> Arc<Profile> {
         let startup = shared_parameters(startup);
-        let mut profiles = self.profiles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut profiles = self.profiles.lock();
         profiles.get(&startup).and_then(Weak::upgrade).unwrap_or_else(|| {
             let profile = Arc::new(Profile { startup: startup.clone(), greeting: OnceCell::new() });
             profiles.retain(|_, profile| profile.strong_count() > 0);
@@ -77,12 +78,12 @@ impl Pools {
     }
 
     fn pin(&self, tie: Tie) -> Arc<()> {
-        Arc::clone(self.pins.lock().unwrap_or_else(PoisonError::into_inner).entry(tie).or_default())
+        Arc::clone(self.pins.lock().entry(tie).or_default())
     }
 
     /// The number of pinned clients for each reason.
     pub fn pinned(&self) -> Vec<(&'static str, usize)> {
-        let pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
+        let pins = self.pins.lock();
         let counts = pins.iter().map(|(tie, pin)| (tie.text(), Arc::strong_count(pin) - 1));
         counts.filter(|(_, count)| *count > 0).collect()
     }

@@ -1,9 +1,10 @@
 //! What a node's clients of one database share for replica reads: pools and the read index.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rung_api::ReplicaReads;
 use rung_postgres::Connection;
 use rung_postgres::wire::Startup;
@@ -92,12 +93,8 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn resize(&self, share: Option<usize>) -> PoolLoad {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.share = share;
         let loads = state.replicas.values().map(|replica| replica.pool.resize(share));
         loads.fold(PoolLoad::default(), PoolLoad::max)
@@ -105,12 +102,12 @@ impl Replicas {
 
     pub fn count(&self, reason: Option<Reason>) {
         if reason != Some(Reason::NoQuery) {
-            *self.state().counts.entry(reason).or_default() += 1;
+            *self.state.lock().counts.entry(reason).or_default() += 1;
         }
     }
 
     pub fn report(&self, node: &str, database: &str) -> Option<ReplicaReads> {
-        let counts = &self.state().counts;
+        let counts = &self.state.lock().counts;
         let reasons = counts.iter().filter_map(|(why, count)| Some(((*why)?.to_string(), *count)));
         (!counts.is_empty()).then(|| ReplicaReads {
             node: node.to_owned(),
@@ -128,7 +125,7 @@ impl Replicas {
         profile: &Arc<Profile>,
         preference: impl Fn(&ReplicaSession) -> u8,
     ) -> Result<(Server, Slot<ReplicaSession>), Reason> {
-        let (mut state, count) = (self.state(), targets.replicas.len());
+        let (mut state, count) = (self.state.lock(), targets.replicas.len());
         state.turn = state.turn.wrapping_add(1);
         let shares = count * WEIGHTS.1 + usize::from(targets.includes_primary) * WEIGHTS.0;
         let turn = state.turn % shares.max(1);
@@ -155,7 +152,7 @@ impl Replicas {
     /// Records how a query on a replica has ended.
     pub fn record(&self, server: Server, error: Option<Reason>) {
         let failure = error.filter(|it| matches!(it, Reason::Lag | Reason::Unavailable));
-        self.state().replicas.entry(server).or_default().failure =
+        self.state.lock().replicas.entry(server).or_default().failure =
             failure.map(|reason| (reason, Instant::now()));
     }
 

@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rung_api::soft::PoolKind;
-use rung_db_wire::statistics::lock;
 use rung_db_wire::{Answers, Port};
 use tokio::sync::watch;
 
@@ -62,7 +62,7 @@ impl Shared {
 
     /// Overrides the size of a database's pools, or ends that with `None`, and samples their use.
     pub fn resize_pools(&self, database: &str, kind: PoolKind, share: Option<usize>) -> PoolLoad {
-        let progress = lock(&self.progress).get(database).cloned();
+        let progress = self.progress.lock().get(database).cloned();
         progress.map_or_else(PoolLoad::default, |progress| match kind {
             PoolKind::Transactions => progress.pools.resize(share),
             PoolKind::ReplicaReads => progress.replicas.resize(share),
@@ -71,30 +71,30 @@ impl Shared {
 
     /// The sessions on a database's primary that pass through this node: all, if it is here.
     pub fn postgres_sessions(&self, database: &str) -> usize {
-        lock(&self.progress).get(database).map_or(0, |it| Arc::strong_count(&it.sessions) - 1)
+        self.progress.lock().get(database).map_or(0, |it| Arc::strong_count(&it.sessions) - 1)
     }
 
     /// The number of this node's pooled clients that keep their sessions, for each reason.
     pub fn pinned_clients(&self, database: &str) -> Vec<(&'static str, usize)> {
-        lock(&self.progress).get(database).map(|it| it.pools.pinned()).unwrap_or_default()
+        self.progress.lock().get(database).map(|it| it.pools.pinned()).unwrap_or_default()
     }
 
     /// Where the queries of this node's clients ran, for each database that reads from replicas.
     pub fn replica_reads(&self, node: &str) -> Vec<rung_api::ReplicaReads> {
-        let all = lock(&self.progress);
+        let all = self.progress.lock();
         all.iter().filter_map(|(database, it)| it.replicas.report(node, database)).collect()
     }
 
     /// The reads and the writes of this node's clients, by PostgreSQL database.
     pub fn postgres_statements(&self) -> Vec<(String, [u64; 2])> {
-        let all = lock(&self.progress);
+        let all = self.progress.lock();
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         all.iter().map(|(name, it)| (name.clone(), it.statements.each_ref().map(load))).collect()
     }
 
     /// The PostgreSQL databases whose switchover would close a session of this node.
     pub fn busy_databases(&self) -> Vec<String> {
-        let all = lock(&self.progress);
+        let all = self.progress.lock();
         all.iter().filter(|(_, it)| it.activity.is_busy()).map(|(name, _)| name.clone()).collect()
     }
 }

@@ -1,10 +1,11 @@
 //! The jobs of a move to PostgreSQL under traffic. `DESIGN.md` explains why it loses no write.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_control_plane::queries::databases::postgres::upgrade::group;
 use rung_control_plane::state::database_upgrades::{MoveStep, move_target};
 use rung_postgres::upgrade::{UpgradeError, check_space};
@@ -14,7 +15,7 @@ use rung_shard::{Shard, ShardError};
 use rung_sql::mirror::{ChangedRows, Interruption, MirrorError};
 use tokio::time::{Instant, sleep};
 
-use super::source::{Source, lock, unfence};
+use super::source::{Source, unfence};
 use crate::Replicas;
 use crate::backup::BACKUPS;
 use crate::thread::on_own_thread;
@@ -83,11 +84,11 @@ pub struct Move {
 impl Move {
     /// The progress of the current job, or its result.
     pub fn note(&self) -> String {
-        lock(&self.note).clone()
+        self.note.lock().clone()
     }
 
     fn report(&self, note: impl Into<String>) {
-        *lock(&self.note) = note.into();
+        *self.note.lock() = note.into();
     }
 }
 
@@ -152,7 +153,7 @@ impl MoveJob {
                 Source::open(self.shard()?, &self.replicas.storage.backups.spool()).await?
             }
             MoveStep::Copy => return Err(Interruption::Primary.into()),
-            _ => lock(&self.shared.source).take().ok_or(Interruption::Primary)?,
+            _ => self.shared.source.lock().take().ok_or(Interruption::Primary)?,
         };
         let tracker = source.tracker();
         // A connection to a primary that has vanished may not fail for minutes.
@@ -214,7 +215,7 @@ impl MoveJob {
             }
             if is_small || began.elapsed() <= SHORT_ROUND {
                 shared.report("");
-                *lock(&shared.source) = Some(source);
+                *shared.source.lock() = Some(source);
                 return Ok(());
             }
         }

@@ -2,10 +2,11 @@
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_proto::OperationId;
 use rung_shard::{Cancel, ReadLevel, Shard, Token, Verdict};
 use rung_sql::mirror::{ChangedRows, Interruption, Mirror, MirrorError, Tracker};
@@ -69,19 +70,19 @@ impl Source {
         // A batch can be executed again.
         let take = move |executor: &mut Executor| {
             Verdict::Keep(match std::mem::take(&mut is_first) {
-                true => executor.take_changes(&tracker).map(|rows| *lock(&slot) = rows),
+                true => executor.take_changes(&tracker).map(|rows| *slot.lock() = rows),
                 false => Ok(()),
             })
         };
         let (result, token) = self.shard.write(ROUND_TIMEOUT, &Cancel::new(), take).await?;
         result?;
-        let mut rows = std::mem::take(&mut *lock(&taken));
+        let mut rows = std::mem::take(&mut *taken.lock());
         if !from_snapshot && rows.count() <= MAX_LIVE_ROWS {
             return self.update(rows, token).await;
         }
         self.shard.export(ReadLevel::Session(token), ROUND_TIMEOUT, &self.file).await?;
         self.tracking.0.add_recent(&mut rows).map_err(MirrorError::from)?;
-        *lock(&self.mirror) = Mirror::open(&self.file, self.tracker())?;
+        *self.mirror.lock() = Mirror::open(&self.file, self.tracker())?;
         Ok(rows)
     }
 
@@ -129,7 +130,7 @@ impl Source {
                 return Ok(ChangedRows::default());
             }
             tracker.add_recent(&mut rows)?;
-            lock(&mirror).update(executor, &rows).map(|()| std::mem::take(&mut rows))
+            mirror.lock().update(executor, &rows).map(|()| std::mem::take(&mut rows))
         });
         match read.await? {
             (rows, token) if token.epoch == self.epoch => Ok(rows?),
@@ -146,7 +147,7 @@ impl Source {
         let mirror = Arc::clone(&self.mirror);
         let task = tokio::task::spawn_blocking(move || {
             let mut out = BufWriter::with_capacity(1 << 16, out);
-            script(&mut lock(&mirror), &mut out).map_err(MirrorError::from)?;
+            script(&mut mirror.lock(), &mut out).map_err(MirrorError::from)?;
             Ok(out.flush()?)
         });
         task.await.map_err(std::io::Error::other)?
@@ -168,8 +169,4 @@ pub async fn unfence(shard: &Shard, operation: OperationId) -> Result<(), MoveEr
     shard.alone(FENCE_TIMEOUT, &Cancel::new(), unfence).await?.0?;
     // A deposed primary that had nothing to write does not know its successor's fence.
     Ok(shard.read_barrier(ReadLevel::Linearizable, FENCE_TIMEOUT).await?)
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,6 @@
 //! The objects of a bucket that its backup cannot restore.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use rung_proto::{Code, Failure};
 
 /// Limits the keys in a failure, which is stored in the control state. The log has all of them.
@@ -19,7 +18,7 @@ struct Summary {
 impl MissingObjects {
     pub fn add(&self, key: &str) {
         tracing::error!(?key, "the backup of a file is missing or damaged");
-        let mut summary = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut summary = self.0.lock();
         summary.count += 1;
         if summary.listed.iter().map(String::len).sum::<usize>() < MAX_LISTED_BYTES {
             summary.listed.push(format!("{key:?}"));
@@ -28,8 +27,7 @@ impl MissingObjects {
 
     /// Fails with the list of keys, unless it is empty.
     pub fn finish(self) -> Result<(), Failure> {
-        let Summary { count, mut listed } =
-            self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let Summary { count, mut listed } = self.0.into_inner();
         let what = match count {
             0 => return Ok(()),
             1 => "1 file is missing or damaged in the backup".to_owned(),

@@ -2,11 +2,12 @@
 
 use std::future::ready;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use rung_backup::{Coverage, RestoredPoint, StoreRestore};
 use rung_bucket::{Bucket, BucketError, Condition, ListQuery, MAX_PAGE};
 use rung_files::{Blob, Files, Snapshot, StoredObject};
@@ -70,7 +71,7 @@ impl Point {
         }
         let snapshot = Arc::clone(&self.snapshot);
         let objects = blocking(move || {
-            let snapshot = snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+            let snapshot = snapshot.lock();
             snapshot.objects(&after, MAX_PAGE).map_err(bucket_failure)
         });
         let objects = objects.await?;

@@ -1,6 +1,6 @@
 //! [`FileStore`] in memory. Leases never expire; a test revokes them.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use md5::{Digest, Md5};
 
@@ -16,17 +16,13 @@ pub(super) struct Lock {
 }
 
 impl MemoryBucket {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Affects only [`FileStore::free_bytes`].
     pub fn set_quota(&self, quota: u64) {
-        self.state().quota = Some(quota);
+        self.0.lock().quota = Some(quota);
     }
 
     pub fn revoke_leases(&self) {
-        self.state().leases.clear();
+        self.0.lock().leases.clear();
     }
 }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -98,7 +99,7 @@ pub(super) fn start(link: &Link, subnet: Ipv4Addr, routes: Routes) -> io::Result
 impl Relay {
     fn lookup(&self, name: &str) -> Option<Ipv4Addr> {
         self.routes.peers.as_ref().filter(|peers| peers.has(name))?;
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() < MAX_NAMES && !names.iter().any(|it| it == name) {
             names.push(name.to_owned());
         }
@@ -107,7 +108,7 @@ impl Relay {
 
     fn name_at(&self, ip: Ipv4Addr) -> Option<String> {
         let index = ip.to_bits().checked_sub(address_of(0).to_bits())?;
-        self.names.lock().unwrap_or_else(PoisonError::into_inner).get(index as usize).cloned()
+        self.names.lock().get(index as usize).cloned()
     }
 
     async fn route(self: Arc<Self>, client: TcpStream, resolver: Arc<Resolver>) {

@@ -1,9 +1,10 @@
 //! The directives, sections and patterns of an `.htaccess` file.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use fancy_regex::Regex;
+use parking_lot::Mutex;
 
 const MAX_DEPTH: usize = 32;
 const MAX_CACHED_PATTERNS: usize = 4096;
@@ -126,7 +127,7 @@ pub(super) fn is_match(pattern: &str, ignores_case: bool, text: &str) -> Option<
 /// backtracking limit.
 pub(super) fn groups(pattern: &str, ignores_case: bool, text: &str) -> Option<Vec<String>> {
     static CACHE: Mutex<BTreeMap<String, Option<Arc<Regex>>>> = Mutex::new(BTreeMap::new());
-    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cache = CACHE.lock();
     if cache.len() > MAX_CACHED_PATTERNS {
         cache.clear();
     }

@@ -1,8 +1,9 @@
 //! SQL functions that record what a statement writes.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rusqlite::functions::{Context as Call, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Params, ToSql};
@@ -83,21 +84,17 @@ impl WriteState {
         let (state, flags) = (Self::default(), FunctionFlags::SQLITE_UTF8);
         let buffers = Arc::clone(&state.buffers);
         connection.create_scalar_function("rung_capture", -1, flags, move |call| {
-            let captured = &mut lock(&buffers).captured;
+            let captured = &mut buffers.lock().captured;
             check_size(captured.len()).map_err(raise)?;
             captured.push(record(call)?);
             Ok(true)
         })?;
         let buffers = Arc::clone(&state.buffers);
         connection.create_scalar_function("rung_is_skipped", -1, flags, move |call| {
-            Ok(lock(&buffers).skipped.contains(&record(call)?))
+            Ok(buffers.lock().skipped.contains(&record(call)?))
         })?;
         Ok(state)
     }
-}
-
-fn lock(buffers: &Mutex<Buffers>) -> MutexGuard<'_, Buffers> {
-    buffers.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn record(call: &Call<'_>) -> rusqlite::Result<Record> {
@@ -125,9 +122,9 @@ impl Executor {
         for (number, trigger) in triggers.iter().enumerate() {
             self.sql(&format!("CREATE TEMP TRIGGER _rung_capture_{number} {trigger}"))?;
         }
-        *lock(&self.write_state.buffers) = Buffers { captured: Vec::new(), skipped };
+        *self.write_state.buffers.lock() = Buffers { captured: Vec::new(), skipped };
         let result = work(self);
-        let buffers = std::mem::take(&mut *lock(&self.write_state.buffers));
+        let buffers = std::mem::take(&mut *self.write_state.buffers.lock());
         let value = result?;
         for number in 0..triggers.len() {
             self.sql(&format!("DROP TRIGGER temp._rung_capture_{number}"))?;
@@ -137,7 +134,7 @@ impl Executor {
 
     /// Removes and returns what was captured outside [`Executor::capturing`].
     pub(super) fn take_captured(&self) -> Vec<Record> {
-        std::mem::take(&mut lock(&self.write_state.buffers).captured)
+        std::mem::take(&mut self.write_state.buffers.lock().captured)
     }
 
     /// All rows of a query in SQLite's dialect.

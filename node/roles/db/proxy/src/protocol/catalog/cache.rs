@@ -1,10 +1,11 @@
 //! Loads a database's catalog in the background, once for each version that a client needs.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rung_postgres::{Connection, HAS_VERSION, Home, VERSION, connect_as_app};
 use rung_runtime::TaskSet;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -66,19 +67,15 @@ impl CatalogCache {
         Arc::new(Self { database: database.into(), primary: Some(primary), ..Self::default() })
     }
 
-    fn cached(&self) -> MutexGuard<'_, Cached> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn checked_within(&self, age: Duration) -> Option<Arc<Catalog>> {
-        let cached = self.cached();
+        let cached = self.cached.lock();
         let checked = cached.checked.filter(|_| cached.checked > cached.invalidated)?;
         cached.catalog.clone().filter(|_| checked.elapsed() < age)
     }
 
     /// Records that the schema has probably changed.
     pub fn invalidate(&self) {
-        self.cached().invalidated = Some(Instant::now());
+        self.cached.lock().invalidated = Some(Instant::now());
     }
 
     /// The last catalog, whose version the caller must verify. Starts a check if one is due.
@@ -94,7 +91,7 @@ impl CatalogCache {
                     cache.is_refreshing.store(false, Ordering::Release);
                 });
             }
-            self.cached().catalog.clone()
+            self.cached.lock().catalog.clone()
         })
     }
 
@@ -112,11 +109,11 @@ impl CatalogCache {
             let mut slot = cache.link.lock().await;
             // The server may have closed an idle session.
             for _ in 0..1 + usize::from(slot.is_some()) {
-                if cache.cached().checked <= Some(called) && !result.is_closed() {
+                if cache.cached.lock().checked <= Some(called) && !result.is_closed() {
                     *slot = cache.check_primary(slot.take()).await;
                 }
             }
-            let cached = cache.cached();
+            let cached = cache.cached.lock();
             let _ = result.send(cached.catalog.clone().filter(|_| cached.checked > Some(called)));
         });
         timeout(LOAD_TIMEOUT, received).await.ok()?.ok()?
@@ -160,7 +157,7 @@ impl CatalogCache {
             timeout(CHECK_TIMEOUT, stamp).await.map_err(|_| Reason::Unavailable)??;
         let _only_one = self.loading.lock().await;
         {
-            let mut cached = self.cached();
+            let mut cached = self.cached.lock();
             let is_same = |it: &Arc<Catalog>| {
                 (it.version.is_some() || cached.loaded > called) && cached.stamp == stamp
             };
@@ -173,7 +170,7 @@ impl CatalogCache {
         let (stamp, catalog) = load(link, &query).await.inspect_err(|why| {
             tracing::warn!(role = "db", database = self.database, %why, "the catalog was not loaded");
         })?;
-        let mut cached = self.cached();
+        let mut cached = self.cached.lock();
         (cached.catalog, cached.stamp, cached.checked) = (Some(Arc::clone(&catalog)), stamp, began);
         cached.loaded = loaded;
         Ok(catalog)
