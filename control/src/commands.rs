@@ -85,7 +85,7 @@ pub async fn run_with(
             Ok(Exit::Done)
         }
         Command::Explain { subject } => explain::run(screen, client, subject.as_deref()).await,
-        Command::Status { watch, app: _ } => inspect::status(screen, &client()?, watch).await,
+        Command::Status { watch, app } => inspect::status(screen, &client()?, watch, app).await,
         Command::Top(arguments) if arguments.stores => stores::list(screen, &client()?).await,
         Command::Top(arguments) => inspect::top(screen, &client()?, &arguments).await,
         Command::Doctor => inspect::doctor(screen, &client()?).await,

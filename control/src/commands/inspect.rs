@@ -1,7 +1,8 @@
 //! Looking: status, top, doctor, audit, the dashboard.
 
 use http::Method;
-use rung_api::{AuditEntry, Finding, SessionLink, Severity, Status, Top, TrafficTop};
+use rung_api::{AuditEntry, Finding, SessionLink, Severity, Status, Top, TrafficTop, store_owner};
+use rung_proto::{Code, Failure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,11 +14,39 @@ use crate::render::table::{Cell, Table};
 use crate::render::{doctor, overview, time};
 use crate::wire::encode;
 
-pub async fn status(screen: &Screen, client: &Client, watch: bool) -> Result<Exit, Trouble> {
+pub async fn status(
+    screen: &Screen,
+    client: &Client,
+    watch: bool,
+    app: Option<String>,
+) -> Result<Exit, Trouble> {
     let names = |status: &Status| status.nodes.iter().map(|node| node.name.clone()).collect();
     let people =
         |status: &Status| overview::status(status, screen.columns(), screen.color, now_ms());
-    look(screen, client, "/api/v1/status", watch, names, people).await
+    let select = |status| match &app {
+        Some(app) => only_app(status, app),
+        None => Ok(status),
+    };
+    look(screen, client, "/api/v1/status", watch, select, names, people).await
+}
+
+/// Retains the app and its stores, the nodes, and the failures and alerts that belong to no app.
+fn only_app(mut status: Status, app: &str) -> Result<Status, Failure> {
+    status.apps.retain(|it| it.name == app);
+    status.db.retain(|it| store_owner(&it.database) == app);
+    if status.apps.is_empty() && status.db.is_empty() {
+        return Err(Failure::new(Code::NotFound, format!("there is no app {app}"))
+            .next("`ctl app ls` lists them"));
+    }
+    status.failures.retain(|it| it.app.as_ref().is_none_or(|it| it == app));
+    status.alerts.retain(|it| it.app.as_ref().is_none_or(|it| it == app));
+    // Operations and warnings name their app only in their text.
+    let names_app = |text: &str| {
+        text.split(|it: char| !it.is_alphanumeric() && !"-_".contains(it)).any(|word| word == app)
+    };
+    status.operations.retain(|it| names_app(&it.summary));
+    status.warnings.retain(|it| names_app(it));
+    Ok(status)
 }
 
 pub async fn top(
@@ -33,7 +62,7 @@ pub async fn top(
     let people = |top: &Top| {
         crate::render::top::page(top, tree, screen.rows(), screen.columns(), screen.color)
     };
-    look(screen, client, "/api/v1/top", watch, names, people).await
+    look(screen, client, "/api/v1/top", watch, Ok, names, people).await
 }
 
 async fn routes(
@@ -50,7 +79,7 @@ async fn routes(
     let names = |top: &TrafficTop| top.routes.iter().map(|it| it.route.clone()).collect();
     let people =
         |top: &TrafficTop| crate::render::routes::page(top, screen.columns(), screen.color);
-    look(screen, client, path.trim_end_matches('?'), arguments.watch, names, people).await
+    look(screen, client, path.trim_end_matches('?'), arguments.watch, Ok, names, people).await
 }
 
 /// Shows an answer once, or again whenever it changes.
@@ -59,12 +88,13 @@ async fn look<T: Serialize + DeserializeOwned + PartialEq>(
     client: &Client,
     path: &str,
     watch: bool,
+    select: impl Fn(T) -> Result<T, Failure>,
     names: impl Fn(&T) -> Vec<String>,
     people: impl Fn(&T) -> String,
 ) -> Result<Exit, Trouble> {
     let mut last: Option<T> = None;
     loop {
-        let now: T = client.get(path).await?;
+        let now = select(client.get(path).await?)?;
         if last.as_ref() != Some(&now) {
             if watch && screen.is_json() {
                 screen.json_line(&now);

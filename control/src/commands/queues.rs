@@ -23,7 +23,7 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
             screen.show(
                 &list,
                 |list| list.queues.iter().map(full_name).collect(),
-                |list| screen.table(&queues::list(&list.queues)),
+                |list| screen.table(&queues::list(&list.queues)) + &queues::errors(&list.queues),
             );
         }
         QueueCommand::Show { queue } => {
@@ -36,7 +36,7 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
                     let copies = databases::copies(detail.store.as_slice());
                     let queue = screen.table(&queues::one(&detail.queue, now_ms()));
                     if detail.queue.source.is_some() {
-                        return queue;
+                        return queue + &queues::errors(std::slice::from_ref(&detail.queue));
                     }
                     format!("{queue}\n{}", screen.table(&copies))
                 },
@@ -150,6 +150,7 @@ mod tests {
             leader: None,
             source: None,
             unacked_unknown: false,
+            error: None,
             ready,
             unacked,
             consumers,

@@ -209,17 +209,25 @@ pub fn sessions(sessions: &[SqlSession]) -> Table {
                 it.blocked.to_string(),
                 if it.blocked > 0 { Tone::Bad } else { Tone::Plain },
             ),
-            it.text.as_str().into(),
+            statements(it).into(),
         ]);
     }
     table
+}
+
+/// The statement that took the lock comes first, because a narrow table truncates the rest.
+fn statements(session: &SqlSession) -> String {
+    let text = &session.text;
+    session
+        .earlier_statement()
+        .map_or_else(|| text.clone(), |first| format!("{first}; later: {text}"))
 }
 
 fn past_blockers(top: &DatabaseTop) -> Table {
     let mut table = Table::new(&["DATABASE", "HELD LOCK", "BLOCKED WRITERS", "STATEMENT"]);
     for it in &top.past_blockers {
         let row =
-            [it.database.clone(), time::took(it.age_ms), it.blocked.to_string(), it.text.clone()];
+            [it.database.clone(), time::took(it.age_ms), it.blocked.to_string(), statements(it)];
         table.row(row.map(Cell::from).into());
     }
     table

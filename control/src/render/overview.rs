@@ -287,8 +287,25 @@ pub fn status(status: &Status, columns: Option<usize>, color: bool, now_ms: u64)
         out.push('\n');
         out.push_str(&table.render(columns, color));
     }
-    let all = [history::traffic_warnings(&status.apps), status.warnings.clone()].concat();
-    out + &warnings(&all, color) + &super::alerts::status_lines(&status.alerts, color, now_ms)
+    let mut all = [history::traffic_warnings(&status.apps), status.warnings.clone()].concat();
+    all.retain(|warning| status.failures.iter().all(|it| it.message != *warning));
+    out += &warnings(&all, color);
+    out += &failures(status, color);
+    out + &super::alerts::status_lines(&status.alerts, color, now_ms)
+}
+
+/// The present failures, except those that an alert reports in the same words.
+fn failures(status: &Status, color: bool) -> String {
+    let mut failures = status.failures.clone();
+    failures.retain(|it| status.alerts.iter().all(|alert| alert.summary != it.message));
+    let label = Tone::Bad.paint("failing:", color);
+    let lines =
+        String::from_iter(failures.iter().map(|it| format!("{label} {}\n", clean(&it.message))));
+    if lines.is_empty() {
+        lines
+    } else {
+        format!("\n{lines}next: `ctl doctor` lists the remedies\n")
+    }
 }
 
 fn warnings(warnings: &[String], color: bool) -> String {

@@ -3,7 +3,7 @@
 use rung_api::{Queue, WaitingJob};
 
 use super::table::{Cell, Table, Tone};
-use super::text::bytes;
+use super::text::{bytes, clean};
 use super::time;
 
 /// So much of a job is shown in a table.
@@ -12,6 +12,7 @@ const SHOWN: usize = 200;
 fn leader(queue: &Queue) -> Cell {
     match &queue.leader {
         Some(node) => node.as_str().into(),
+        None if queue.error.is_some() => Cell::toned("failing", Tone::Bad),
         None => Cell::toned("none", Tone::Bad),
     }
 }
@@ -27,6 +28,12 @@ fn oldest(queue: &Queue) -> String {
     }
 }
 
+/// A line for each backlog that cannot be measured.
+pub fn errors(queues: &[Queue]) -> String {
+    let line = |it: &Queue| Some(clean(&format!("{}/{}: {}", it.app, it.name, it.error.as_ref()?)));
+    queues.iter().filter_map(line).fold(String::new(), |all, line| all + &line + "\n")
+}
+
 /// A row for each queue.
 pub fn list(queues: &[Queue]) -> Table {
     let headings = ["APP", "QUEUE", "LEADER", "READY", "UNACKED", "CONSUMERS", "OLDEST"];
@@ -36,9 +43,9 @@ pub fn list(queues: &[Queue]) -> Table {
             queue.app.clone().into(),
             queue.name.clone().into(),
             leader(queue),
-            queue.ready.to_string().into(),
+            count(queue.ready, queue.error.is_none()),
             count(queue.unacked, !queue.unacked_unknown),
-            queue.consumers.to_string().into(),
+            count(queue.consumers.into(), queue.error.is_none()),
             oldest(queue).into(),
         ]);
     }
@@ -52,9 +59,9 @@ pub fn one(queue: &Queue, now_ms: u64) -> Table {
     table.row(vec![
         leader(queue),
         time::ago(queue.since_ms, now_ms).into(),
-        queue.ready.to_string().into(),
+        count(queue.ready, queue.error.is_none()),
         count(queue.unacked, !queue.unacked_unknown),
-        queue.consumers.to_string().into(),
+        count(queue.consumers.into(), queue.error.is_none()),
         oldest(queue).into(),
         count(queue.published, queue.source.is_none()),
         count(queue.finished, queue.source.is_none()),

@@ -115,3 +115,10 @@ pub struct BacklogStatus {
     pub sample: Sample,
     pub error: Option<String>,
 }
+
+impl BacklogStatus {
+    /// The error, unless the app only has not created its queues "yet", as before its first job.
+    pub fn failure(&self) -> Option<&str> {
+        self.error.as_deref().filter(|error| !error.ends_with(" yet"))
+    }
+}

@@ -108,6 +108,7 @@ mod database_roles;
 mod databases;
 mod dns;
 mod files;
+mod findings;
 mod geo;
 mod history;
 pub mod import;
@@ -171,6 +172,7 @@ pub use databases::{
 };
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
+pub use findings::{Finding, Severity, store_owner};
 pub use geo::{Coordinates, CoordinatesError, DcLocation, GeoDatabase, GeoRouting};
 pub use history::{Gap, History, HistoryQuery, Incident, Marker, Series, Traffic};
 pub use logs::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, LoggedRequest};
@@ -227,6 +229,9 @@ pub struct Status {
     /// What an operator should know, for example a single point of failure.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The findings of `ctl doctor` that report a present failure, causes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<Finding>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -514,25 +519,6 @@ pub struct AuditEntry {
     pub at_ms: u64,
     pub by: String,
     pub action: String,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    Ok,
-    Warning,
-    Problem,
-}
-
-/// One result of `ctl doctor`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Finding {
-    pub severity: Severity,
-    /// What was checked, for example `clock` or `disk`.
-    pub check: String,
-    pub message: String,
-    #[serde(default)]
-    pub next: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

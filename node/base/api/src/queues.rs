@@ -38,6 +38,9 @@ pub struct Queue {
     /// Whether the source cannot count running jobs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unacked_unknown: bool,
+    /// Why the backlog cannot be measured. The counts of jobs are then unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// A queue, and the copies of what its app's queues are stored in.

@@ -19,15 +19,25 @@ pub struct SqlSession {
     pub blocked: u32,
     /// Its current or last statement, with `?` for constants.
     pub text: String,
+    /// The statement with which a blocker took the write lock. PostgreSQL does not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locked_by: Option<String>,
 }
 
 impl SqlSession {
     /// The cluster format from which nodes report and terminate sessions.
     pub const FORMAT: u32 = 20;
+    /// The cluster format from which nodes publish blockers, and report [`Self::locked_by`].
+    pub const BLOCKERS_FORMAT: u32 = 21;
     /// A transaction that blocks no other is reported from this age on.
     pub const MIN_AGE_MS: u64 = 5_000;
     /// The maximum number that is reported for each server.
     pub const MAX_REPORTED: usize = 20;
+
+    /// The statement that took the lock, unless that is [`Self::text`].
+    pub fn earlier_statement(&self) -> Option<&str> {
+        self.locked_by.as_deref().filter(|it| *it != self.text)
+    }
 }
 
 /// Closes a session that `ctl db top` lists.

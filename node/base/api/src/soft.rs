@@ -6,7 +6,7 @@ use rung_proto::run::{RunStatus, Usage};
 use rung_proto::{ActorStatus, Incarnation, InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupProgress, Finding};
+use crate::{BackupProgress, Finding, SqlSession};
 
 mod citus;
 mod databases;
@@ -399,6 +399,9 @@ pub struct NodeSoftState {
     /// Faults of this node's storage, and those that isolated nodes have reported to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub storage_faults: Vec<StorageFault>,
+    /// The sessions here that others wait for, so that the status needs no request to this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blockers: Vec<SqlSession>,
 }
 
 impl NodeSoftState {
@@ -454,6 +457,7 @@ impl NodeSoftState {
             unreachable: Vec::new(),
             round_trips: Default::default(),
             storage_faults: Vec::new(),
+            blockers: Vec::new(),
         }
     }
 
@@ -475,6 +479,7 @@ impl NodeSoftState {
         }
         if format < 21 {
             self.floating.clear();
+            self.blockers.clear();
             self.lb_closes_late = false;
         }
         if format < 19 {

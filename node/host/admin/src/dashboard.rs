@@ -83,6 +83,13 @@ pub fn redact_status(status: &mut Status) {
         app.web.instances.iter_mut().chain(workers).for_each(|instance| instance.problem = None);
     }
     status.operations.iter_mut().for_each(redact_operation);
+    // They can also quote statements, and the addresses of backup targets and receivers.
+    for failure in &mut status.failures {
+        let subject = failure.store.as_ref().or(failure.app.as_ref()).or(failure.node.as_ref());
+        let subject = subject.map_or("the cluster", String::as_str);
+        failure.message = format!("the check `{}` fails for {subject}", failure.check);
+        "`ctl doctor`".clone_into(&mut failure.next);
+    }
 }
 
 /// See [`redact_status`].

@@ -108,7 +108,7 @@ impl Report {
 }
 
 fn finding(severity: Severity, message: String, next: &str) -> Finding {
-    Finding { severity, check: "limits".to_owned(), message, next: next.to_owned() }
+    Finding::new(severity, "limits", message, next)
 }
 
 fn size(bytes: u64) -> String {

@@ -40,12 +40,9 @@ pub fn findings(state: &State, now_ms: u64) -> Vec<Finding> {
     let failing = state.alerting.receivers.iter().filter_map(|(name, record)| {
         let failure = record.failure.as_ref()?;
         let since = span(now_ms.saturating_sub(failure.since_ms));
-        Some(Finding {
-            severity: Severity::Problem,
-            check: "alerts".to_owned(),
-            message: format!("deliveries to {name} have failed for {since}: {}", failure.error),
-            next: format!("repair or replace the receiver, then `ctl alert test {name}`"),
-        })
+        let message = format!("deliveries to {name} have failed for {since}: {}", failure.error);
+        let next = format!("repair or replace the receiver, then `ctl alert test {name}`");
+        Some(Finding::new(Severity::Problem, "alerts", message, &next))
     });
     failing.collect()
 }
@@ -53,9 +50,6 @@ pub fn findings(state: &State, now_ms: u64) -> Vec<Finding> {
 /// The failures that only the rules detect. Those that can be transient count once their alert fires.
 pub fn outages(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut add = |check: &str, message: String, next: String| {
-        findings.push(Finding { severity: Severity::Problem, check: check.into(), message, next });
-    };
     let fires = |rule: AlertRule, subject: &str| {
         state.firing_alerts().any(|it| it.rule == rule && it.subject == subject)
     };
@@ -65,16 +59,15 @@ pub fn outages(state: &State, view: &View) -> Vec<Finding> {
             let (mut message, app) = (breach.summary, breach.app.unwrap_or_default());
             // The admin API redacts what follows the first colon.
             message.extend(breach.last_error.map(|error| format!(": {error}")));
-            add(
-                "processes",
-                message,
-                format!("see `ctl logs {app}`; after the repair, `ctl restart {app}`"),
-            );
+            let next = format!("see `ctl logs {app}`; after the repair, `ctl restart {app}`");
+            findings
+                .push(Finding::new(Severity::Problem, "processes", message, &next).of_app(&app));
         }
     }
     let roles = Role::ALL.into_iter().filter(|role| fires(AlertRule::RoleDown, role.name()));
     for message in roles.filter_map(|role| tiers::unserved(role, state, view)) {
-        add("roles", message, "start or uncordon a node; see `ctl status`".to_owned());
+        let next = "start or uncordon a node; see `ctl status`";
+        findings.push(Finding::new(Severity::Problem, "roles", message, next));
     }
     for alert in state.firing_alerts() {
         let (check, next) = match alert.rule {
@@ -83,8 +76,8 @@ pub fn outages(state: &State, view: &View) -> Vec<Finding> {
             _ => continue,
         };
         // Only warnings: scripts rely on `ctl doctor` succeeding while an app is slow or has bugs.
-        let message = alert.summary.clone();
-        findings.push(Finding { severity: Severity::Warning, check: check.into(), message, next });
+        let finding = Finding::new(Severity::Warning, check, alert.summary.clone(), &next);
+        findings.push(Finding { app: alert.app.clone(), failing: true, ..finding });
     }
     findings
 }

@@ -78,16 +78,17 @@ impl Report {
         let unwritten = self.write_error.iter().map(|error| {
             let message = format!("{node} cannot write the history of metrics: {error}");
             finding(Severity::Warning, "history", message, "check the disk of its data directory")
+                .on_node(node)
         });
         let overloaded =
             self.traffic.iter().filter(|(app, _)| is_app(app)).filter_map(|(app, traffic)| {
                 let message = format!("{app} is overloaded: {}", traffic.overload()?);
-                Some(finding(
-                    Severity::Warning,
-                    "overload",
-                    message,
-                    &overload_advice(app, state, view),
-                ))
+                let next = overload_advice(app, state, view);
+                Some(
+                    finding(Severity::Warning, "overload", message, &next)
+                        .of_app(app)
+                        .failing_if(true),
+                )
             });
         overloaded.chain(incidents.map(incident_finding)).chain(unwritten).collect()
     }
@@ -144,7 +145,7 @@ fn incident_finding(incident: &Incident) -> Finding {
         releases.join(", ")
     );
     let next = format!("`ctl history --app {app}`, then `ctl logs {app} --since 1h`");
-    finding(Severity::Warning, "errors", message, &next)
+    finding(Severity::Warning, "errors", message, &next).of_app(app).failing_if(incident.ongoing)
 }
 
 fn time_of_day(ms: u64) -> String {

@@ -153,7 +153,7 @@ impl ZoneCheck<'_> {
 }
 
 fn warning(message: String, next: String) -> Finding {
-    Finding { severity: Severity::Warning, check: "dns".to_owned(), message, next }
+    Finding { next, ..Finding::new(Severity::Warning, "dns", message, "") }
 }
 
 #[cfg(test)]

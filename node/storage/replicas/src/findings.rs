@@ -18,6 +18,7 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     for shard in status::shards(kind, state, view) {
         let name = format!("{}/{}", shard.database, shard.shard);
+        let mut own = Vec::new();
         let record = state.databases.get(&shard.database);
         let group = record.and_then(|record| record.shards.get(&shard.shard));
         let primary = group.and_then(|record| view.primary(record.group));
@@ -52,36 +53,31 @@ pub fn stores(kind: StoreKind, state: &State, view: &View) -> Vec<Finding> {
                      nodes"
                     .to_owned(),
             };
-            findings.push(finding(Severity::Problem, "databases", message, &next));
+            own.push(finding(Severity::Problem, "databases", message, &next));
         }
         for copy in shard.replicas.iter().filter(|copy| copy.state != "serving") {
             let problem = copy.problem.as_deref().map(|why| format!(": {why}"));
             let is_wanted = copy.state != "catching-up";
             let severity = if is_wanted { Severity::Problem } else { Severity::Warning };
-            findings.push(finding(
-                severity,
-                "databases",
-                format!(
-                    "the replica of {name} on {} is {}{}",
-                    copy.node,
-                    copy.state,
-                    problem.unwrap_or_default()
-                ),
-                "see `ctl logs db`; a damaged replica is rebuilt, and a missing one is replaced",
-            ));
+            let (node, problem) = (&copy.node, problem.unwrap_or_default());
+            let message = format!("the replica of {name} on {node} is {}{problem}", copy.state);
+            let next =
+                "see `ctl logs db`; a damaged replica is rebuilt, and a missing one is replaced";
+            own.push(finding(severity, "databases", message, next).on_node(node));
         }
-        findings.extend(shard.scrub.as_ref().and_then(|it| scrub(&name, it)));
-        findings.extend(shard.archive.as_ref().and_then(|it| archive(&name, it)));
+        own.extend(shard.scrub.as_ref().and_then(|it| scrub(&name, it)));
+        own.extend(shard.archive.as_ref().and_then(|it| archive(&name, it)));
         let have = shard.replicas.len() + usize::from(shard.primary.is_some());
         let want = record.map_or(0, |record| state.replica_count(record));
         if have < want {
-            findings.push(finding(
+            own.push(finding(
                 Severity::Warning,
                 "databases",
                 format!("{name} has {have} of {want} replicas"),
                 "add nodes, uncordon one, or `ctl scale replicas`",
             ));
         }
+        findings.extend(own.into_iter().map(|it| it.of_store(&shard.database)));
     }
     findings
 }

@@ -123,9 +123,20 @@ fn expects_amqp(app: &AppRecord, worker: &str) -> bool {
             .is_some_and(|it| it.redis.is_none() && (it.queue.is_some() || it.db.is_none()))
 }
 
-/// The autoscaled workers whose source is missing or failing.
+/// The backlogs of current releases that cannot be measured, with the errors.
+pub fn failures<'a>(state: &State, view: &'a View) -> Vec<(&'a BacklogStatus, &'a str)> {
+    let apps = state.apps.values().filter(|app| !app.removing);
+    let workers = apps.flat_map(|app| app.workers.keys().map(move |worker| (app, worker)));
+    let failures = workers.filter_map(|(app, worker)| {
+        let (_, status) = report(&app.name, worker, view)?;
+        Some((status, status.failure().filter(|_| Some(status.release) == app.current)?))
+    });
+    failures.collect()
+}
+
+/// The backlogs that fail, and the autoscaled workers whose source is missing.
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let (mut findings, failures) = (Vec::new(), failures(state, view));
     for app in state.apps.values().filter(|app| !app.removing && app.current.is_some()) {
         let broker = state.databases.get(&StoreKind::Queue.name_for(&app.name));
         let broker = broker.and_then(|store| store.shards.get(&0));
@@ -136,12 +147,15 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
                 Source::Undeclared if is_broker_down => None,
                 source => source.warning(app, worker),
             };
-            findings.extend(message.map(|message| Finding {
-                severity: Severity::Warning,
-                check: "backlog".to_owned(),
-                message,
-                next: format!("check `backlog` and `queue` in [worker.{worker}] of rung.toml"),
-            }));
+            let failure =
+                failures.iter().find(|(it, _)| it.app == app.name && it.worker == *worker);
+            let unmeasured = failure.map(|(_, error)| {
+                format!("the jobs of {}/{worker} are not counted, because {error}", app.name)
+            });
+            let Some(message) = message.or(unmeasured) else { continue };
+            let next = format!("check `backlog` and `queue` in [worker.{worker}] of rung.toml");
+            let finding = Finding::new(Severity::Warning, "backlog", message, &next);
+            findings.push(finding.of_app(&app.name).failing_if(failure.is_some()));
         }
     }
     findings

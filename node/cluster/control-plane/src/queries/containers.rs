@@ -72,8 +72,8 @@ pub(crate) fn check(
 pub fn finding(state: &State, view: &View) -> Option<Finding> {
     let mut manifests = state.apps.values().filter_map(|app| app.manifest());
     manifests.find(|it| it.project.is_some() || it.container().is_some())?;
-    let (check, message) = ("containers".to_owned(), gaps("containers cannot run", state, view)?);
-    Some(Finding { severity: Severity::Warning, check, message, next: REMEDY.to_owned() })
+    let message = gaps("containers cannot run", state, view)?;
+    Some(Finding::new(Severity::Warning, "containers", message, REMEDY))
 }
 
 #[cfg(test)]

@@ -147,12 +147,8 @@ pub fn require_app_users(state: &State, view: &View) -> Result<(), Failure> {
 pub fn isolation_finding(state: &State, view: &View) -> Option<Finding> {
     state.operators.values().find(|operator| operator.grant.role == OperatorRole::Deployer)?;
     let failure = require_app_users(state, view).err()?;
-    Some(Finding {
-        severity: Severity::Warning,
-        check: "operators".to_owned(),
-        message: format!("{}: {}", failure.what, failure.why),
-        next: failure.next,
-    })
+    let message = format!("{}: {}", failure.what, failure.why);
+    Some(Finding::new(Severity::Warning, "operators", message, &failure.next))
 }
 
 #[cfg(test)]

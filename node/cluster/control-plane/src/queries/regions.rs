@@ -109,14 +109,13 @@ pub(crate) fn at_home(name: &str, dc: &str, state: &State, view: &View) -> Progr
 /// The apps whose requests cross the distance more than once, or that have several caches.
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut warn = |check: &str, message, next: &str| {
-        let (check, next) = (check.to_owned(), next.to_owned());
-        findings.push(Finding { severity: Severity::Warning, check, message, next });
-    };
     let dc = |node: NodeId| Some(state.nodes.get(&node)?.dc.as_str());
     let caches = BTreeSet::from_iter(state.role(Role::Cache).owners.into_keys().filter_map(dc));
     for app in state.apps.values() {
         let (name, Some(manifest)) = (&app.name, app.current_manifest()) else { continue };
+        let mut warn = |check: &str, message, next: &str| {
+            findings.push(Finding::new(Severity::Warning, check, message, next).of_app(name));
+        };
         if let Some(home) = &app.home {
             if let Some((dc, phase)) = &app.relocation.destination {
                 let message = format!("{name} has not moved to {dc}: {}", obstacle(dc, *phase));

@@ -79,16 +79,9 @@ pub(crate) fn check(
 /// A warning for `ctl doctor` if a node refuses to start apps whose sandbox is required.
 pub fn finding(state: &State, view: &View) -> Option<Finding> {
     let operator = state.operators.values().find(|it| it.grant.require_sandbox)?;
-    Some(Finding {
-        severity: Severity::Warning,
-        check: "sandbox".to_owned(),
-        message: format!(
-            "{}; the apps of {} cannot start there",
-            gaps(state, view)?,
-            operator.name
-        ),
-        next: REMEDY.to_owned(),
-    })
+    let message =
+        format!("{}; the apps of {} cannot start there", gaps(state, view)?, operator.name);
+    Some(Finding::new(Severity::Warning, "sandbox", message, REMEDY))
 }
 
 /// Checks that an operator may run code in a release.

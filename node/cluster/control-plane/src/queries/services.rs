@@ -100,11 +100,10 @@ pub fn findings(state: &State) -> Vec<Finding> {
     let manifests = state.apps.values().filter_map(|app| app.manifest());
     let links = manifests.flat_map(|it| it.links().map(move |(_, link)| (&it.name, &link.app)));
     let missing = links.filter(|(_, service)| state.service(service).is_none());
-    let findings = missing.map(|(app, service)| Finding {
-        severity: Severity::Problem,
-        check: "services".to_owned(),
-        message: format!("{app} calls the private service {service}, which does not exist"),
-        next: format!("deploy or restore {service}, or remove it from [services] of {app}"),
+    let findings = missing.map(|(app, service)| {
+        let message = format!("{app} calls the private service {service}, which does not exist");
+        let next = format!("deploy or restore {service}, or remove it from [services] of {app}");
+        Finding::new(Severity::Problem, "services", message, &next).of_app(app)
     });
     findings.collect()
 }

@@ -127,17 +127,13 @@ impl Store {
     pub(crate) fn legacy_finding(self, app: &str, own: &[&str], state: &State) -> Finding {
         let (Self { role, noun, .. }, own) = (self, own.join(" and "));
         let when = if state.format < FORMAT { " after the upgrade has finished" } else { "" };
-        Finding {
-            severity: Severity::Warning,
-            check: "store-variables".to_owned(),
-            message: format!(
-                "{app} has no [{role}], but still uses Rung's {noun} instead of its own {own}"
-            ),
-            next: format!(
-                "to keep Rung's {noun}, add [{role}] to rung.toml; to switch, remove {own} from \
-                 the app, and set it again{when}"
-            ),
-        }
+        let message =
+            format!("{app} has no [{role}], but still uses Rung's {noun} instead of its own {own}");
+        let next = format!(
+            "to keep Rung's {noun}, add [{role}] to rung.toml; to switch, remove {own} from the \
+             app, and set it again{when}"
+        );
+        Finding::new(Severity::Warning, "store-variables", message, &next).of_app(app)
     }
 }
 

@@ -113,7 +113,11 @@ impl Redactor {
 
     async fn document(&self, json: &[u8]) -> Result<Bytes, Failure> {
         match self.body {
-            Body::Status => self.rewrite(json, Self::in_status).await,
+            Body::Status => {
+                let mut status: Status = parse(json)?;
+                self.redact_findings(&mut status.failures).await;
+                self.rewrite(&respond::json_line(&status), Self::in_status).await
+            }
             Body::Top => self.rewrite(json, Self::in_top).await,
             Body::Operation => self.rewrite(json, Self::in_operation).await,
             Body::Operations => self.rewrite_list(json, Self::in_operation).await,
@@ -121,7 +125,11 @@ impl Redactor {
             Body::Runs => self.rewrite_list(json, Self::in_run).await,
             Body::LogLine => self.rewrite(json, Self::in_log_line).await,
             Body::LogRecord => self.rewrite(json, Self::in_log_record).await,
-            Body::Findings => self.rewrite_findings(json).await,
+            Body::Findings => {
+                let mut findings: Vec<Finding> = parse(json)?;
+                self.redact_findings(&mut findings).await;
+                Ok(respond::json_line(&findings).into())
+            }
         }
     }
 
@@ -149,9 +157,8 @@ impl Redactor {
     }
 
     /// These findings have the form "the PROCESS of APP ...: OUTPUT".
-    async fn rewrite_findings(&self, json: &[u8]) -> Result<Bytes, Failure> {
-        let mut findings: Vec<Finding> = parse(json)?;
-        for finding in &mut findings {
+    async fn redact_findings(&self, findings: &mut [Finding]) {
+        for finding in findings {
             let (separator, app_position) = match finding.check.as_str() {
                 "cron" => (" in its last run: ", 5),
                 "processes" => (": ", 4),
@@ -165,7 +172,6 @@ impl Redactor {
                 finding.message = format!("{what}{separator}{output}");
             }
         }
-        Ok(respond::json_line(&findings).into())
     }
 
     async fn visible(&self, app: &str, output: &str) -> String {

@@ -193,12 +193,7 @@ pub fn event(index: u64, kind: &str, message: &str) -> Event {
 }
 
 pub fn finding(severity: Severity, check: &str, message: &str, next: &str) -> Finding {
-    Finding {
-        severity,
-        check: check.to_owned(),
-        message: message.to_owned(),
-        next: next.to_owned(),
-    }
+    Finding::new(severity, check, message.to_owned(), next)
 }
 
 fn node(number: u64, dc: &str, state: NodeState, roles: &[Role], control: ControlRole) -> Node {
@@ -237,6 +232,7 @@ pub fn status() -> Status {
     let all = [Role::Control, Role::Dns, Role::Lb, Role::Web];
     Status {
         version: rung_api::VERSION,
+        failures: Vec::new(),
         cluster: Cluster {
             platforms: Vec::new(),
             name: "shop".to_owned(),

@@ -5,7 +5,7 @@ pub(crate) mod ports;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use rung_api::{Finding, NodeState, Severity};
+use rung_api::{Finding, NodeState, Severity, store_owner};
 use rung_control_plane::queries::links::CutLinks;
 use rung_control_plane::queries::losses::FailureDomain;
 use rung_control_plane::queries::operators::isolation_finding;
@@ -29,56 +29,14 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     let live = join_all(running.roles.iter().map(|role| role.live_findings()));
     let (mut findings, live) = join(clocks::findings(&node.cluster(), &state, view), live).await;
     findings.extend(live.into_iter().flatten());
+    let (known, ports) = (without_requests(running, view), ports::closed(running, &state, view));
     let mut warnings = running.status_without_ports(view).warnings;
-    for outage in CutLinks::of(view).outages(&state) {
-        warnings.retain(|warning| *warning != outage.summary);
-        let next = "both nodes are up; check the route and the firewall between their mesh ports";
-        findings.push(finding(Severity::Problem, "links", outage.summary, next));
-    }
-    for fault in rung_control_plane::queries::storage::faults(&state, view) {
-        warnings.retain(|warning| *warning != fault.finding.message);
-        findings.push(fault.finding.clone());
-    }
+    let is_cause = |it: &&Finding| matches!(it.check.as_str(), "links" | "storage");
+    warnings.retain(|warning| known.iter().filter(is_cause).all(|it| it.message != *warning));
+    findings.extend(known);
+    findings.extend(ports::conflicts(running, &state, &ports).await);
     for warning in warnings {
         findings.push(finding(Severity::Warning, "redundancy", warning, "`ctl status`"));
-    }
-    for record in state.nodes.values() {
-        let name = &record.name;
-        let seen = view.members.get(&record.id).map(|member| member.state);
-        if seen != Some(NodeState::Alive) {
-            let word =
-                seen.map_or("unknown".to_owned(), |state| format!("{state:?}").to_lowercase());
-            findings.push(finding(
-                Severity::Problem,
-                "nodes",
-                format!("{name} is {word}"),
-                "start it, or run `ctl node rm` if it is permanently lost",
-            ));
-        }
-        let Some(soft) = view.soft.get(&record.id) else { continue };
-        for (role, why) in &soft.broken_roles {
-            let next =
-                if *role == Role::Control { "`ctl explain data-corrupt`" } else { "`ctl logs`" };
-            let message = format!("{role} is not running on {name}: {why}");
-            findings.push(finding(Severity::Problem, "roles", message, next));
-        }
-        findings.extend(machine(name, &soft.host));
-        for limit in soft.limits.iter().filter(|_| view.is_up(record.id)) {
-            let next = limit.remedy(name);
-            let severity = limit.finding.as_ref().map_or(Severity::Warning, |it| it.severity);
-            findings.push(finding(severity, "limits", limit.describe(name), &next));
-        }
-    }
-    let ports = ports::closed(running, &state, view);
-    findings.extend_from_slice(&ports);
-    findings.extend(ports::conflicts(running, &state, &ports).await);
-    findings.extend(control(&state, view));
-    findings.extend(lost_data_centers(&state, view));
-    findings.extend(rung_control_plane::queries::regions::findings(&state, view));
-    for shortage in rung_control_plane::decisions::scheduler::shortages(&state, view) {
-        let next =
-            "free disk space (for Redis, memory) on a node without that replica, or add a node";
-        findings.push(finding(Severity::Problem, "placement", shortage, next));
     }
     let lost = FailureDomain::ALL.into_iter().filter_map(|it| it.lost_tolerance(&state, view));
     for lost in lost.filter(|it| !it.is_transient) {
@@ -88,6 +46,73 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
     if let Some(split) = rung_control_plane::queries::losses::split_majorities(&state, view) {
         let next = "add a node in a third data center, or `ctl move` the majorities into one";
         findings.push(finding(Severity::Warning, "tolerance", split, next));
+    }
+    if findings.iter().all(|finding| finding.severity == Severity::Ok) {
+        let noun = if state.nodes.len() == 1 { "node" } else { "nodes" };
+        let message = format!("{} {noun}, no problems found", state.nodes.len());
+        findings.push(finding(Severity::Ok, "cluster", message, ""));
+    }
+    rank(&mut findings, &ports);
+    findings
+}
+
+/// Marks the problems as present failures, and sorts the worst first.
+pub(super) fn rank(findings: &mut [Finding], ports: &[Finding]) {
+    findings.sort_by_cached_key(|it| {
+        let check = if ports.contains(it) { "ports" } else { it.check.as_str() };
+        (std::cmp::Reverse(it.severity), causal_order(check))
+    });
+    for finding in findings {
+        finding.failing |= finding.severity == Severity::Problem;
+    }
+}
+
+/// The checks that need only what this node already knows, so that the status can afford them.
+pub(super) fn without_requests(running: &Node, view: &View) -> Vec<Finding> {
+    let (node, mut findings) = (&running.host, Vec::new());
+    let state = node.control.state();
+    for outage in CutLinks::of(view).outages(&state) {
+        let next = "both nodes are up; check the route and the firewall between their mesh ports";
+        findings.push(finding(Severity::Problem, "links", outage.summary, next));
+    }
+    for fault in rung_control_plane::queries::storage::faults(&state, view) {
+        findings.push(fault.finding.clone().on_node(&state.node_name(fault.node)));
+    }
+    for record in state.nodes.values() {
+        let name = &record.name;
+        let seen = view.members.get(&record.id).map(|member| member.state);
+        if seen != Some(NodeState::Alive) {
+            let word =
+                seen.map_or("unknown".to_owned(), |state| format!("{state:?}").to_lowercase());
+            let next = "start it, or run `ctl node rm` if it is permanently lost";
+            let message = format!("{name} is {word}");
+            findings.push(finding(Severity::Problem, "nodes", message, next).on_node(name));
+        }
+        let Some(soft) = view.soft.get(&record.id) else { continue };
+        for (role, why) in &soft.broken_roles {
+            let next =
+                if *role == Role::Control { "`ctl explain data-corrupt`" } else { "`ctl logs`" };
+            let message = format!("{role} is not running on {name}: {why}");
+            findings.push(finding(Severity::Problem, "roles", message, next).on_node(name));
+        }
+        findings.extend(machine(name, &soft.host).into_iter().map(|it| it.on_node(name)));
+        for limit in soft.limits.iter().filter(|_| view.is_up(record.id)) {
+            let next = limit.remedy(name);
+            let severity = limit.finding.as_ref().map_or(Severity::Warning, |it| it.severity);
+            let found = finding(severity, "limits", limit.describe(name), &next);
+            // The limits of one app or database are named `app-memory:APP` and so on.
+            let app = limit.name.split_once(':').map(|(_, owner)| store_owner(owner).to_owned());
+            findings.push(Finding { app, ..found }.on_node(name).failing_if(limit.is_reached));
+        }
+    }
+    findings.extend(ports::closed(running, &state, view));
+    findings.extend(control(&state, view));
+    findings.extend(lost_data_centers(&state, view));
+    findings.extend(rung_control_plane::queries::regions::findings(&state, view));
+    for shortage in rung_control_plane::decisions::scheduler::shortages(&state, view) {
+        let next =
+            "free disk space (for Redis, memory) on a node without that replica, or add a node";
+        findings.push(finding(Severity::Problem, "placement", shortage, next));
     }
     findings.extend(isolation_finding(&state, view));
     findings.extend(rung_control_plane::queries::sandbox::finding(&state, view));
@@ -101,16 +126,7 @@ pub async fn examine(running: &Node, view: &View) -> Vec<Finding> {
         findings.extend(link.rtt.and_then(|rtt| distance(node.name(), &peer, rtt, timing)));
     }
     findings.extend(listening::findings(&node.settings, &Kernel));
-    findings.push(certificate(node));
-    if findings.iter().all(|finding| finding.severity == Severity::Ok) {
-        let noun = if state.nodes.len() == 1 { "node" } else { "nodes" };
-        let message = format!("{} {noun}, no problems found", state.nodes.len());
-        findings.push(finding(Severity::Ok, "cluster", message, ""));
-    }
-    findings.sort_by_cached_key(|it| {
-        let check = if ports.contains(it) { "ports" } else { it.check.as_str() };
-        (std::cmp::Reverse(it.severity), causal_order(check))
-    });
+    findings.push(certificate(node).on_node(node.name()));
     findings
 }
 
@@ -201,6 +217,7 @@ fn distance(name: &str, peer: &str, rtt: Duration, timing: Timing) -> Option<Fin
             ),
             "set `rungd --round-trip` on all nodes to the longest round-trip time, up to 400ms",
         )
+        .on_node(peer)
     })
 }
 

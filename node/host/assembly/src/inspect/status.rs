@@ -15,9 +15,12 @@ use rung_proto::{NodeId, Role};
 const FINISHED_OPERATIONS: usize = 10;
 
 impl crate::node::Node {
-    /// What `ctl status` shows.
+    /// What `ctl status` shows. It waits for no other node.
     pub fn status(&self, view: &View) -> Status {
         let mut status = self.status_without_ports(view);
+        status.failures.extend(crate::inspect::doctor::without_requests(self, view));
+        crate::inspect::doctor::rank(&mut status.failures, &[]);
+        status.failures.retain(|it| it.failing);
         let closed = crate::inspect::doctor::ports::closed(self, &self.host.control.state(), view);
         status.warnings.splice(..0, closed.into_iter().map(|it| it.message));
         status
@@ -48,6 +51,7 @@ pub fn status(me: NodeId, state: &State, view: &View) -> Status {
         operations: operations(state),
         alerts: state.alert_status(view.now_ms),
         warnings: warnings(state, view),
+        failures: Vec::new(),
     }
 }
 

@@ -74,7 +74,7 @@ fn compare(mut readings: Vec<Reading>) -> Vec<Finding> {
         let (node, other, seconds) = (&reading.node, &median.node, difference_ms as f64 / 1000.0);
         let message = format!("the clock of {node} is {seconds:.0} s {direction} that of {other}");
         let next = "synchronize the clocks, for example with `timedatectl set-ntp true`";
-        Some(finding(severity, "clock", message, next))
+        Some(finding(severity, "clock", message, next).on_node(node))
     };
     readings.iter().filter_map(judge).collect()
 }

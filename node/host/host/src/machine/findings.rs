@@ -4,5 +4,5 @@ use rung_api::{Finding, Severity};
 
 /// One line of the report: what was looked at, what is wrong, and what to do.
 pub fn finding(severity: Severity, check: &str, message: String, next: &str) -> Finding {
-    Finding { severity, check: check.to_owned(), message, next: next.to_owned() }
+    Finding::new(severity, check, message, next)
 }

@@ -137,7 +137,7 @@ pub fn findings(settings: &Settings, machine: &impl Interfaces) -> Vec<Finding> 
         } else {
             (Severity::Ok, " (NAT)", "")
         };
-        finding(severity, "addresses", message + problem, next)
+        finding(severity, "addresses", message + problem, next).on_node(name)
     };
     settings.translated.iter().map(describe).collect()
 }

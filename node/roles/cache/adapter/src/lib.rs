@@ -112,7 +112,7 @@ impl NodeRole for CacheRole {
         for (app, percent) in members::rarely_hit(view, FEW_HITS, MANY_REQUESTS) {
             let what = format!("the cache hit rate of {app} is only {percent}%");
             let next = "use longer TTLs, or raise memory in [cache] of its rung.toml";
-            findings.push(finding(Severity::Warning, "cache", what, next));
+            findings.push(finding(Severity::Warning, "cache", what, next).of_app(&app));
         }
         for (app, node, taken, free) in members::almost_full(state, view) {
             let node = state.node_name(node);
@@ -122,14 +122,14 @@ impl NodeRole for CacheRole {
             );
             let next = "raise memory in [cache] of its rung.toml, or distribute the keys across \
                         more nodes: `ctl scale cache`";
-            findings.push(finding(Severity::Warning, "cache", what, next));
+            findings.push(finding(Severity::Warning, "cache", what, next).of_app(app));
         }
         for (app, keys) in members::evicted_without_ttl(state, view) {
             let noun = if keys == 1 { "key" } else { "keys" };
             let what = format!("{app}'s cache has evicted {keys} {noun} that had no TTL");
             let next = "if they were jobs or sessions, add [redis] to its rung.toml and store them \
                         at REDIS_URL, which never evicts; otherwise give them a TTL";
-            findings.push(finding(Severity::Warning, "cache", what, next));
+            findings.push(finding(Severity::Warning, "cache", what, next).of_app(app));
         }
         findings
     }

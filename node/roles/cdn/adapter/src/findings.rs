@@ -36,7 +36,7 @@ fn lost_hits(app: &AppRecord, nodes: &[CdnNode]) -> Option<Finding> {
          Authorization, or for s-maxage without public{history}",
         app.name
     );
-    Some(rung_host::finding(severity, "cdn", message, REMEDY))
+    Some(rung_host::finding(severity, "cdn", message, REMEDY).of_app(&app.name))
 }
 
 #[cfg(test)]

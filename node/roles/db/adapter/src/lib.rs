@@ -4,6 +4,7 @@
 
 mod app_metrics;
 mod backlog;
+mod blockers;
 mod certificate;
 mod dumps;
 mod metrics;
@@ -142,7 +143,7 @@ impl NodeRole for DbRole {
         ];
         let usage = usage::spec(&self.storage, Arc::<Self>::clone(&self));
         let metrics = app_metrics::spec(&self).never_give_up();
-        let observers = [metrics, usage, backlog::spec(&self)];
+        let observers = [metrics, usage, backlog::spec(&self), blockers::spec(&self)];
         actors.map(|actor| actor.role(Role::Db)).into_iter().chain(observers).collect()
     }
 
@@ -158,6 +159,7 @@ impl NodeRole for DbRole {
         status.warnings.extend(rung_storage::status::warnings(state, view));
         status.warnings.extend(import::findings(state).into_iter().map(|it| it.message));
         status.warnings.extend(pooling::unused_replica_reads(state));
+        status.failures.extend(session_findings::blockers(view));
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
@@ -227,5 +229,6 @@ fn few_files(name: &str, limit: u64) -> Option<Finding> {
             ),
             "raise the hard limit of open files (LimitNOFILE of the unit, ulimit -Hn)",
         )
+        .on_node(name)
     })
 }

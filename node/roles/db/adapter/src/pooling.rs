@@ -66,12 +66,8 @@ pub fn pinned(node: &str, state: &State, server: &Server) -> Vec<Finding> {
         let reasons = Vec::from_iter(pins.iter().map(|(why, count)| format!("{count} with {why}")));
         let message = format!("pinned clients of {name} on {node}: {}", reasons.join(", "));
         let severity = if is_many { Severity::Warning } else { Severity::Ok };
-        Some(finding(
-            severity,
-            "databases",
-            message,
-            "release that state after use, or run DISCARD ALL",
-        ))
+        let next = "release that state after use, or run DISCARD ALL";
+        Some(finding(severity, "databases", message, next).of_store(name).on_node(node))
     };
     state.sql_databases().filter_map(describe).collect()
 }

@@ -4,6 +4,7 @@
 //! and whatever its clients chose follows the first colon.
 
 use rung_api::{Finding, Severity, SlowStatement, SqlSession};
+use rung_control_plane::View;
 use rung_control_plane::state::StoreKind;
 use rung_host::finding;
 use rung_host::machine::clock::now_ms;
@@ -36,16 +37,22 @@ pub async fn findings(role: &DbRole) -> Vec<Finding> {
     findings
 }
 
+/// The blockers that live nodes have published.
+pub fn blockers(view: &View) -> impl Iterator<Item = Finding> {
+    let up = view.soft.iter().filter(|(node, _)| view.is_up(**node));
+    up.flat_map(|(_, soft)| &soft.blockers).map(open_session)
+}
+
 fn count(number: u32, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn quote(session: &SqlSession) -> String {
     let state = if session.active { "running" } else { "idle after" };
-    match session.application.as_str() {
-        "" => format!("{state} {}", session.text),
-        application => format!("{application}, {state} {}", session.text),
-    }
+    let application = Some(session.application.clone()).filter(|it| !it.is_empty());
+    let lock = session.earlier_statement().map(|it| format!("took the lock with {it}"));
+    let statement = format!("{state} {}", session.text);
+    Vec::from_iter([application, lock, Some(statement)].into_iter().flatten()).join(", ")
 }
 
 fn open_session(session: &SqlSession) -> Finding {
@@ -59,7 +66,8 @@ fn open_session(session: &SqlSession) -> Finding {
     };
     let message = format!("session {pid} of {database} on {node} {what}: {}", quote(session));
     let next = format!("`ctl db terminate {database} {pid}` closes it and rolls it back");
-    finding(Severity::Warning, "sessions", message, &next)
+    let finding = finding(Severity::Warning, "sessions", message, &next);
+    finding.of_store(database).on_node(node).failing_if(session.blocked > 0)
 }
 
 fn past_blocker(session: &SqlSession) -> Finding {
@@ -73,7 +81,7 @@ fn past_blocker(session: &SqlSession) -> Finding {
         "the embedded engine has one writer; use shorter transactions, or run \
          `ctl db move-engine {database} --to postgres`"
     );
-    finding(Severity::Warning, "statements", message, &next)
+    finding(Severity::Warning, "statements", message, &next).of_store(database)
 }
 
 fn slow_statements(database: &str, all: &[SlowStatement]) -> Option<Finding> {
@@ -87,5 +95,5 @@ fn slow_statements(database: &str, all: &[SlowStatement]) -> Option<Finding> {
         slowest.text
     );
     let severity = if recent.len() < MANY_SLOW { Severity::Ok } else { Severity::Warning };
-    Some(finding(severity, "statements", message, "`ctl db top` lists them"))
+    Some(finding(severity, "statements", message, "`ctl db top` lists them").of_store(database))
 }

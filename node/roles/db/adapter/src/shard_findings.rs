@@ -70,7 +70,7 @@ fn full(database: &str, shard: &ShardSize) -> Option<Finding> {
             "enlarge the disk of {node}, or add nodes and run `ctl shard split {database} {number}`"
         ),
     };
-    Some(finding(Severity::Warning, "shards", message, &next))
+    Some(finding(Severity::Warning, "shards", message, &next).of_store(database))
 }
 
 /// The largest shard that can be split, if it is far larger than the others.
@@ -95,7 +95,7 @@ fn uneven(database: &str, shards: &[ShardSize]) -> Option<Finding> {
     if *number == 0 {
         next += &format!("; tables without a key stay on shard 0, see `ctl shard ls {database}`");
     }
-    Some(finding(Severity::Warning, "shards", message, &next))
+    Some(finding(Severity::Warning, "shards", message, &next).of_store(database))
 }
 
 #[cfg(test)]

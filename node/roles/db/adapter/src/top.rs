@@ -37,6 +37,12 @@ pub async fn here(role: &DbRole, most: usize) -> DatabaseTop {
     {
         let activity = &server.embedded.activity;
         (top.sessions, top.past_blockers) = (activity.sessions(), activity.past_blockers());
+        if role.host.control.state().format < SqlSession::BLOCKERS_FORMAT {
+            top.sessions
+                .iter_mut()
+                .chain(&mut top.past_blockers)
+                .for_each(|it| it.locked_by = None);
+        }
         top.sessions.extend(Box::pin(statements::sessions(&role.postgres)).await);
     }
     top

@@ -38,6 +38,8 @@ pub(crate) struct Session {
 struct Transaction {
     began: Instant,
     call: Arc<Call>,
+    /// The last statement that began without the write lock. If the lock is held, it took it.
+    locked_by: Arc<Call>,
     /// The start of the running operation.
     active_since: Option<Instant>,
     needs_lock: bool,
@@ -157,6 +159,7 @@ impl Transaction {
             age_ms,
             blocked,
             text: normal_form(statement.text()),
+            locked_by: locked_since.map(|_| normal_form(self.locked_by.statement.text())),
         };
         let locked_since = locked_since.unwrap_or(self.began);
         Some(Sample { session, locked_since, statement_age: self.statement_age() })
@@ -183,12 +186,16 @@ impl Session {
                 (open.active_since, open.needs_lock) = (Some(now), needs_lock);
                 if let Some(call) = call {
                     open.call = Arc::clone(call);
+                    if !open.has_lock() {
+                        open.locked_by = Arc::clone(call);
+                    }
                 }
             }
             (None, call) => {
                 *open = call.map(|call| Transaction {
                     began: now,
                     call: Arc::clone(call),
+                    locked_by: Arc::clone(call),
                     active_since: Some(now),
                     needs_lock,
                     locked_since: None,

@@ -14,10 +14,10 @@ use crate::databases;
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (database, shard) in databases(state) {
-        findings.extend(upgrade(database));
-        findings.extend(blocked(database, view));
+        let own = |finding: Finding| finding.of_store(&database.name);
+        findings.extend(upgrade(database).into_iter().chain(blocked(database, view)).map(own));
         if database.postgres.citus.is_some() {
-            findings.extend(citus(database, state, view));
+            findings.extend(citus(database, state, view).map(own));
             continue;
         }
         let (name, major) = (&database.name, plan::major(shard.group, view));
@@ -33,11 +33,13 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
                 let what = format!(
                     "{node} has a replica of {name} and no PostgreSQL{version} to serve it"
                 );
-                findings.push(finding(Severity::Problem, "databases", what, &next));
+                findings
+                    .push(own(finding(Severity::Problem, "databases", what, &next)).on_node(node));
             } else if state.owns(record.id, Role::Db) && !soft.postgres.is_empty() {
                 let what =
                     format!("{node} gets no replica of {name}: it lacks PostgreSQL{version}");
-                findings.push(finding(Severity::Warning, "databases", what, &next));
+                findings
+                    .push(own(finding(Severity::Warning, "databases", what, &next)).on_node(node));
             }
         }
     }

@@ -40,7 +40,8 @@ pub fn findings(state: &State) -> Vec<Finding> {
             None => (Severity::Warning, "so only read-only logins can connect".to_owned()),
         };
         let message = format!("the import of {name} is {}, {detail}", import.phase);
-        Some(finding(severity, "import", message, &format!("see `ctl db import {name} --status`")))
+        let next = format!("see `ctl db import {name} --status`");
+        Some(finding(severity, "import", message, &next).of_store(name))
     });
     findings.collect()
 }

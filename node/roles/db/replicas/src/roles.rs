@@ -96,7 +96,7 @@ impl Report {
         );
         let next = "set `[db] login` in rung.toml to a role that does not own them, or run \
                     `ALTER TABLE ... FORCE ROW LEVEL SECURITY`";
-        Some(finding(Severity::Warning, "policies", message, next))
+        Some(finding(Severity::Warning, "policies", message, next).of_store(database))
     }
 }
 

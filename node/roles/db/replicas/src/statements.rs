@@ -35,8 +35,23 @@ fn servers(replicas: &Replicas) -> Vec<(String, Home)> {
 
 /// The blockers and long transactions of this node's servers that respond.
 pub async fn sessions(replicas: &Replicas) -> Vec<SqlSession> {
-    let (servers, mut queries) = (servers(replicas), Vec::new());
-    for (database, home) in &servers {
+    sessions_of(replicas, &servers(replicas)).await
+}
+
+/// The same for the servers on which sessions wait for locks. It connects to no other server.
+pub async fn contended_sessions(replicas: &Replicas) -> Vec<SqlSession> {
+    let state = replicas.host.control.state();
+    let has_waits = |group| replicas.member(group).is_some_and(|it| it.report().has_lock_waits);
+    let contended =
+        databases(&state).filter(|(it, shard)| !it.is_inactive() && has_waits(shard.group));
+    let servers =
+        Vec::from_iter(contended.map(|(it, shard)| (it.name.clone(), replicas.home(shard.group))));
+    sessions_of(replicas, &servers).await
+}
+
+async fn sessions_of(replicas: &Replicas, servers: &[(String, Home)]) -> Vec<SqlSession> {
+    let mut queries = Vec::new();
+    for (database, home) in servers {
         queries.push(timeout(QUERY, rung_postgres::sessions(home, replicas.host.name(), database)));
     }
     let all = join_all(queries).await.into_iter().flatten().flatten().flatten();

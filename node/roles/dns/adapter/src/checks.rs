@@ -61,12 +61,7 @@ pub async fn ds_record(
     let Some((domain, _)) = requests::places(&host.control.state(), name)?.pop() else {
         return Err(Failure::new(Code::NotFound, format!("there is no domain {name}")));
     };
-    let finding = |severity, message: String, next: &str| Finding {
-        severity,
-        check: "dnssec".to_owned(),
-        message,
-        next: next.to_owned(),
-    };
+    let finding = |severity, message, next: &str| Finding::new(severity, "dnssec", message, next);
     let Some(resolvers) = resolvers(&domain, resolver).await? else {
         let message = format!("{domain} is not a public name, so no DS record was looked up");
         return Ok(finding(Severity::Ok, message, ""));

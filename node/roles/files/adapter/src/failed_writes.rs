@@ -38,9 +38,10 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     failures.retain(|it| is_recent(it) && state.apps.contains_key(&it.app));
     failures.sort_by_key(|it| it.at_ms);
     let latest: BTreeMap<_, _> = failures.into_iter().map(|it| (&it.app, &it.message)).collect();
-    let describe = |(app, message)| {
+    let describe = |(app, message): (&String, _)| {
         let message = format!("a shared directory of {app} had errors in the last hour: {message}");
         finding(Severity::Warning, CHECK, message, &format!("`ctl logs {app}` lists the files"))
+            .of_app(app)
     };
     latest.into_iter().map(describe).collect()
 }

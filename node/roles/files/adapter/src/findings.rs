@@ -2,6 +2,7 @@
 
 use rung_api::soft::BucketStatus;
 use rung_api::{BucketInfo, Finding, Severity};
+use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::finding;
 
@@ -27,7 +28,7 @@ fn ignored_acls(app: &str, state: &State) -> Option<Finding> {
         let message =
             format!("objects of {app} below {prefixes} are public even with a private ACL");
         let next = "set `[files] honor_private_acl = true` and deploy; `false` keeps them public";
-        finding(Severity::Warning, CHECK, message, next)
+        finding(Severity::Warning, CHECK, message, next).of_store(&StoreKind::Files.name_for(app))
     })
 }
 
@@ -35,7 +36,9 @@ fn quota(bucket: &BucketInfo) -> Option<Finding> {
     let percent = bucket.usage.as_ref()?.bytes.saturating_mul(100).checked_div(bucket.quota?)?;
     let message = format!("the bucket of {} uses {percent}% of its quota", bucket.app);
     let next = "delete objects, or raise `[files] quota` and deploy";
-    (percent >= WARN_QUOTA_PERCENT).then(|| finding(Severity::Warning, CHECK, message, next))
+    let finding = finding(Severity::Warning, CHECK, message, next).failing_if(percent >= 100);
+    (percent >= WARN_QUOTA_PERCENT)
+        .then(|| finding.of_store(&StoreKind::Files.name_for(&bucket.app)))
 }
 
 fn replica(node: &str, bucket: &BucketStatus) -> Option<Finding> {
@@ -62,5 +65,7 @@ fn replica(node: &str, bucket: &BucketStatus) -> Option<Finding> {
     } else {
         return None;
     };
-    Some(finding(severity, CHECK, format!("the bucket of {} on {node} {what}", bucket.app), next))
+    let message = format!("the bucket of {} on {node} {what}", bucket.app);
+    let store = StoreKind::Files.name_for(&bucket.app);
+    Some(finding(severity, CHECK, message, next).of_store(&store).on_node(node))
 }

@@ -114,12 +114,7 @@ fn certificates(
 }
 
 fn finding(error: &FileError) -> Finding {
-    Finding {
-        severity: Severity::Warning,
-        check: "certificates".to_owned(),
-        message: error.to_string(),
-        next: error.remedy().to_owned(),
-    }
+    Finding::new(Severity::Warning, "certificates", error.to_string(), error.remedy())
 }
 
 fn self_signed(domains: Vec<String>) -> Result<Certificate, rcgen::Error> {

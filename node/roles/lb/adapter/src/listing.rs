@@ -123,19 +123,17 @@ pub fn findings(state: &State) -> Vec<Finding> {
             }
             _ => return None,
         };
-        let (severity, check) = (Severity::Warning, "certificates".to_owned());
-        Some(Finding { severity, check, message, next })
+        let finding = Finding::new(Severity::Warning, "certificates", message, &next);
+        Some(finding.failing_if(left == Some(0)))
     };
     let exposed = state.certificates.iter().filter(|(_, record)| record.key_was_exposed);
-    let exposed = exposed.map(|(domain, _)| Finding {
-        severity: Severity::Warning,
-        check: "certificates".to_owned(),
-        message: format!(
+    let exposed = exposed.map(|(domain, _)| {
+        let message = format!(
             "an older version stored the private key of {domain} unencrypted; the control log \
              and backups of data directories may still contain it"
-        ),
-        next: "add a certificate with a new key using `ctl cert add`, and revoke the old one"
-            .to_owned(),
+        );
+        let next = "add a certificate with a new key using `ctl cert add`, and revoke the old one";
+        Finding::new(Severity::Warning, "certificates", message, next)
     });
     domains(state).into_iter().filter_map(finding).chain(exposed).collect()
 }

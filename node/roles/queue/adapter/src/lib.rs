@@ -103,7 +103,8 @@ impl NodeRole for QueueRole {
         for (app, why) in self.brokers.blocked() {
             let what = format!("nothing can be published to the queues of {app}: {why}");
             let next = "free space on that disk, or let workers catch up";
-            findings.push(finding(Severity::Problem, "queues", what, next));
+            let store = StoreKind::Queue.name_for(&app);
+            findings.push(finding(Severity::Problem, "queues", what, next).of_store(&store));
         }
         findings
     }

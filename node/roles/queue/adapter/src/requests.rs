@@ -102,6 +102,13 @@ fn queues(state: &State, view: &View) -> Vec<Queue> {
         unacked_unknown: !status.sample.counts_running,
         ..shown(queue.clone(), Some(state.node_name(node)))
     }));
+    queues.extend(backlogs::failures(state, view).into_iter().map(|(status, error)| {
+        let store = if status.role == Role::Db { "sql" } else { status.role.name() };
+        let (app, name) = (status.app.clone(), format!("{store}:{}", status.worker));
+        let queue = QueueStatus { app, name, since_ms: status.since_ms, ..QueueStatus::default() };
+        let (source, error) = (Some(status.role), Some(error.to_owned()));
+        Queue { source, error, unacked_unknown: true, ..shown(queue, None) }
+    }));
     queues
 }
 
@@ -119,6 +126,7 @@ fn shown(queue: QueueStatus, leader: Option<String>) -> Queue {
         since_ms: queue.since_ms,
         source: None,
         unacked_unknown: false,
+        error: None,
     }
 }
 

@@ -3,6 +3,7 @@
 use rung_admin::prometheus::{counter, gauge};
 use rung_api::soft::RedisStatus;
 use rung_api::{Finding, RedisInfo, Severity};
+use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_host::finding;
 
@@ -16,7 +17,10 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
         for RedisStatus { app, problem, .. } in &soft.redis {
             let Some(problem) = problem else { continue };
             let message = format!("the Redis of {app} on {}: {problem}", state.node_name(*node));
-            findings.push(finding(Severity::Problem, CHECK, message, "`ctl logs redis`"));
+            let finding = finding(Severity::Problem, CHECK, message, "`ctl logs redis`");
+            findings.push(
+                finding.of_store(&StoreKind::Redis.name_for(app)).on_node(&state.node_name(*node)),
+            );
         }
     }
     findings
@@ -30,7 +34,8 @@ fn memory(RedisInfo { app, limit, usage, .. }: &RedisInfo) -> Option<Finding> {
         percent => (Severity::Warning, format!("uses {percent}% of its memory")),
     };
     let next = "delete keys, or raise `[redis] memory` and deploy";
-    Some(finding(severity, CHECK, format!("the Redis of {app} {what}"), next))
+    let message = format!("the Redis of {app} {what}");
+    Some(finding(severity, CHECK, message, next).of_store(&StoreKind::Redis.name_for(app)))
 }
 
 pub fn metrics(replicas: &[RedisStatus], out: &mut String) {

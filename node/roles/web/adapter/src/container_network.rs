@@ -54,5 +54,8 @@ async fn check(role: &WebRole, node: NodeId, name: String) -> Option<Finding> {
         let fault = "the test of the network of containers did not finish";
         Some((fault.to_owned(), "run `ctl doctor` again".to_owned()))
     })?;
-    Some(finding(Severity::Warning, "containers", format!("on {name}, {fault}"), &next))
+    Some(
+        finding(Severity::Warning, "containers", format!("on {name}, {fault}"), &next)
+            .on_node(&name),
+    )
 }

@@ -15,7 +15,8 @@ pub fn findings(state: &State) -> Vec<Finding> {
         let mut warn = |change: &str, next: &str| {
             let message = format!("{name} was deployed by an earlier version of Rung; {change}");
             let next = format!("{next}; its next release clears this warning");
-            findings.push(finding(Severity::Warning, "changed-behavior", message, &next));
+            findings
+                .push(finding(Severity::Warning, "changed-behavior", message, &next).of_app(name));
         };
         let is_web_container = release.manifest.container().is_some() && release.manifest.has_web();
         if is_web_container && release.format < Some(GATEWAY_FORMAT) {

@@ -48,5 +48,5 @@ fn finding(job: &CronJob) -> Option<Finding> {
         None => return None,
     };
     let message = format!("the cron job {name} of {app} {what}");
-    Some(Finding { severity, check: "cron".to_owned(), message, next })
+    Some(Finding::new(severity, "cron", message, &next).of_app(app))
 }

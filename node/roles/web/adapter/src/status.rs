@@ -98,7 +98,9 @@ pub fn limit_findings(state: &State, view: &View) -> Vec<Finding> {
                 true => format!("make it use less memory, or add memory to {node}; see `ctl top`"),
                 false => format!("compare `ctl app show {app}` with the limits in its rung.toml"),
             };
-            findings.push(finding(Severity::Warning, "limits", message, &next));
+            findings.push(
+                finding(Severity::Warning, "limits", message, &next).of_app(app).on_node(&node),
+            );
         }
     }
     findings

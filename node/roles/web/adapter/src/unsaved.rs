@@ -173,7 +173,7 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
         let ((node, name), until) = (it.id.split_once('/')?, utc(it.expires_ms?));
         let examples = it.examples.join(", ");
         let message = format!("{node} retains web/retained/{name} until {until}: {examples}");
-        Some(finding(Severity::Ok, "retained-files", message, ""))
+        Some(finding(Severity::Ok, "retained-files", message, "").of_app(&it.app).on_node(node))
     });
     warnings(state, reports).into_iter().chain(retained).collect()
 }
@@ -205,7 +205,7 @@ pub fn warnings<'a>(
             Some(_) => "to keep them, mount a volume at their directory and deploy".to_owned(),
             None => advice(&examples),
         };
-        finding(Severity::Warning, "unsaved-files", message, &next)
+        finding(Severity::Warning, "unsaved-files", message, &next).of_app(app)
     };
     apps.into_iter().map(describe).collect()
 }

@@ -21,8 +21,9 @@ pub(crate) fn closed(node: &Node, state: &State, view: &View) -> Vec<Finding> {
         let closed =
             if *id == node.host.id { closed_here(node) } else { soft.closed_ports.clone() };
         for (role, port) in closed {
-            let message = format!("{role} on {}: {}", state.node_name(*id), port.message);
-            findings.push(Finding { message, ..port });
+            let name = state.node_name(*id);
+            let message = format!("{role} on {name}: {}", port.message);
+            findings.push(Finding { message, ..port }.on_node(&name));
         }
     }
     findings
@@ -45,7 +46,7 @@ pub(super) async fn conflicts(node: &Node, state: &State, closed: &[Finding]) ->
     let found = found.unwrap_or_default().into_iter().map(|(role, address, owner)| {
         let message = format!("{role} on {name} will need {address}, which is in use by {owner}");
         let next = "stop that program, or move it to another port, before you use the role";
-        finding(Severity::Warning, "ports", message, next)
+        finding(Severity::Warning, "ports", message, next).on_node(name)
     });
     found.collect()
 }

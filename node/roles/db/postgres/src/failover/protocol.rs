@@ -62,6 +62,9 @@ pub struct Report {
     /// The session that has recently made others queue for a table's lock.
     #[serde(default)]
     pub blocker: Option<String>,
+    /// Whether a session waited for any lock in the last sample. Only this node reads it.
+    #[serde(skip)]
+    pub has_lock_waits: bool,
 }
 
 /// Why a server that replicates correctly should not run queries.

@@ -45,6 +45,7 @@ pub async fn sessions(home: &Home, node: &str, database: &str) -> Result<Vec<Sql
             age_ms: age_ms.parse().ok()?,
             blocked: blocked.parse().ok()?,
             text,
+            locked_by: None,
         })
     };
     let rows = Admin::connect(home).await?.rows(&query).await?;

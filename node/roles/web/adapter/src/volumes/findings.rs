@@ -10,14 +10,16 @@ use rung_proto::GroupId;
 const CHECK: &str = "volumes";
 
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
+    let own = |app: &str, finding: Finding| finding.of_store(&StoreKind::Volume.name_for(app));
+    let volumes = state.volumes.values();
     let mut all =
-        Vec::from_iter(state.volumes.values().filter_map(|it| of_volume(it, state, view)));
+        Vec::from_iter(volumes.filter_map(|it| Some(own(&it.app, of_volume(it, state, view)?))));
     for app in
         state.apps.values().filter(|it| it.uses_volume() && !state.volumes.contains_key(&it.name))
     {
         let message = format!("{} cannot start, because it has no volume", app.name);
         let next = "restore it from a backup, or deploy it again to create an empty volume";
-        all.push(finding(Severity::Problem, CHECK, message, next));
+        all.push(own(&app.name, finding(Severity::Problem, CHECK, message, next)));
     }
     for (node, soft) in view.soft.iter().filter(|(node, _)| view.is_up(**node)) {
         let node = state.node_name(*node);
@@ -30,13 +32,17 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
             if let Some(problem) = &report.problem {
                 let message = format!("{node} cannot receive the volume of {app}: {problem}");
                 let next = format!("it is retried; `ctl node cordon {node}` selects another node");
-                all.push(finding(Severity::Problem, CHECK, message, &next));
+                all.push(
+                    own(app, finding(Severity::Problem, CHECK, message, &next)).on_node(&node),
+                );
             } else if is_retired && report.is_complete {
                 let message = format!("{node} retains a replaced volume of {app}");
                 let next = format!(
                     "if you do not need it, delete web/volumes/{app}.{id} in its data directory"
                 );
-                all.push(finding(Severity::Warning, CHECK, message, &next));
+                all.push(
+                    own(app, finding(Severity::Warning, CHECK, message, &next)).on_node(&node),
+                );
             }
         }
     }

@@ -17,7 +17,7 @@ const FACTS: &str = "SELECT jsonb_build_array(current_setting('server_version_nu
     FROM pg_database d WHERE datname = current_database()";
 
 fn finding(check: &str, message: String, next: &str) -> Finding {
-    Finding { severity: Severity::Problem, check: check.to_owned(), message, next: next.to_owned() }
+    Finding::new(Severity::Problem, check, message, next)
 }
 
 pub(super) fn refuse_problems(findings: &[Finding]) -> Result<(), ImportError> {

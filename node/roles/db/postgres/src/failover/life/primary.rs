@@ -117,7 +117,8 @@ impl Life {
                 }
                 let mut now =
                     goes_on(&home, Doing::Leads { term: number, voters: wanted }, position);
-                (now.settings, now.blocker) = (loaded, blocker);
+                (now.settings, now.blocker, now.has_lock_waits) =
+                    (loaded, blocker, locks.has_waits);
                 if report.borrow().defect == Some(Defect::Damage) {
                     now.problem = Some(Defect::Damage.to_string());
                     now.is_damaged = health.may_repair_damage() && has_spare(&admin).await;

@@ -17,7 +17,8 @@ const MAX_QUEUE_SECONDS: f64 = 5.0;
 const RETENTION: Duration = Duration::from_secs(15);
 const ANALYZE_DELAY: Duration = Duration::from_secs(15);
 
-const IS_WAITING: &str = "SELECT 1 FROM pg_stat_get_activity(NULL) WHERE wait_event = 'relation'";
+const LOCK_WAITS: &str =
+    "SELECT DISTINCT wait_event FROM pg_stat_get_activity(NULL) WHERE wait_event_type = 'Lock'";
 /// A request for a lock that excludes writers, the longest wait behind it, and its oldest blocker.
 /// `CREATE INDEX CONCURRENTLY` and advisory locks cause no such queue.
 const QUEUE: &str = "WITH waits AS MATERIALIZED (
@@ -44,6 +45,7 @@ const STALE_TABLES: &str =
 pub struct LockWatch {
     sampled: Option<Instant>,
     blocker: Option<(String, Instant)>,
+    pub has_waits: bool,
 }
 
 impl LockWatch {
@@ -59,7 +61,9 @@ impl LockWatch {
     }
 
     async fn sample(&mut self, admin: &Admin, may_cancel: bool) -> Result<(), Problem> {
-        if admin.ask(IS_WAITING).await?.is_none() {
+        let waits = admin.rows(LOCK_WAITS).await?.concat();
+        self.has_waits = !waits.is_empty();
+        if !waits.iter().any(|it| it == "relation") {
             return Ok(());
         }
         let [pid, seconds, blocker] = &admin.rows(QUEUE).await?.concat()[..] else { return Ok(()) };

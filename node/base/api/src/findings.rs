@@ -1,0 +1,73 @@
+//! The results of `ctl doctor`. Those about a present failure are also part of the status.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Ok,
+    Warning,
+    Problem,
+}
+
+/// One result of `ctl doctor`. Without an app and a node, it concerns the cluster.
+///
+/// Findings travel between nodes without the optional fields; the receiver adds those.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Finding {
+    pub severity: Severity,
+    /// What was checked, for example `clock` or `disk`.
+    pub check: String,
+    pub message: String,
+    #[serde(default)]
+    pub next: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
+    /// A store of the app, such as `shop` for its database or `redis/shop`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Whether it reports a present failure instead of advice. Every problem does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failing: bool,
+}
+
+impl Finding {
+    pub fn new(severity: Severity, check: &str, message: String, next: &str) -> Self {
+        let (check, next) = (check.to_owned(), next.to_owned());
+        Self { severity, check, message, next, app: None, store: None, node: None, failing: false }
+    }
+
+    #[must_use]
+    pub fn of_app(self, app: &str) -> Self {
+        Self { app: Some(app.to_owned()), ..self }
+    }
+
+    /// Names the store, and the app that owns it.
+    #[must_use]
+    pub fn of_store(self, store: &str) -> Self {
+        let store = without_shard(store);
+        Self { store: Some(store.to_owned()), ..self.of_app(store_owner(store)) }
+    }
+
+    #[must_use]
+    pub fn on_node(self, node: &str) -> Self {
+        Self { node: Some(node.to_owned()), ..self }
+    }
+
+    /// Marks a warning as a present failure, which does not change the exit code of `ctl doctor`.
+    #[must_use]
+    pub fn failing_if(self, failing: bool) -> Self {
+        Self { failing, ..self }
+    }
+}
+
+/// The app in the name of a store, such as `redis/shop`, or `shop#1` for a shard on PostgreSQL.
+pub fn store_owner(store: &str) -> &str {
+    without_shard(store.rsplit_once('/').map_or(store, |(_, name)| name))
+}
+
+fn without_shard(store: &str) -> &str {
+    store.split_once('#').map_or(store, |(name, _)| name)
+}
