@@ -9,6 +9,17 @@ export const isOverloaded = (app) => unserved(app) > 0 && unserved(app) >= FAILI
 const TIER_OF_LIMIT = { http: "lb", postgres: "db", s3: "files" };
 const isDown = ({ want, healthy }) => want > 0 && healthy === 0;
 
+/** The present failures that `ctl doctor` has found, of all or of an `app`, `store` or `node`. */
+export function failures(status, key, name) {
+  // A failure of an app on a node, such as a blocker, is not a failure of that node.
+  return (status.failures ?? []).filter((it) => !key || (it[key] === name && !(key === "node" && it.app)));
+}
+
+function tierOf({ check, store }) {
+  if (check === "backlog") return "queue";
+  return store?.includes("/") ? store.split("/")[0].replace("volume", "web") : store && "db";
+}
+
 /** Returns `{ tier, reason }` for each failure in the cluster's status. */
 export function faults(status) {
   const found = [];
@@ -27,6 +38,7 @@ export function faults(status) {
       add(TIER_OF_LIMIT[word] ?? word, summary);
     }
   }
+  for (const failure of failures(status).filter((it) => tierOf(it) && !unavailable.has(it.app))) add(tierOf(failure), failure.message);
   // The errors of an app that has lost a store count against that store.
   for (const app of status.apps.filter((it) => it.release && !it.maintenance && !unavailable.has(it.name))) {
     if (isDown(app.web)) add("web", `${app.name} has no healthy instance`);

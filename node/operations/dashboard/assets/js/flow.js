@@ -6,6 +6,7 @@ import * as format from "./format.js";
 import { latest, readHistory, seriesOf, sparkPaths, total } from "./history.js";
 import { link } from "./route.js";
 import { can } from "./session.js";
+import { read } from "./store.js";
 import { toneOf } from "./ui.js";
 
 const SPARK_MS = 10 * 60_000;
@@ -13,6 +14,11 @@ const MIN_WIDTH_FOR_COLUMNS = 760;
 const TILE_HEIGHT = 70;
 const MAX_NODE_DOTS = 6;
 const MAX_REASONS = 3;
+
+/** Redis and backlogs have no rates, so their tiles show what they hold. Unknown is not 0. */
+const knownSum = (items, value) => (items?.every((it) => value(it) != null) ? format.sum(items, value) : null);
+const redisKeys = () => [knownSum(read("roles/redis").value, (it) => it.usage?.keys), "keys"];
+const waitingJobs = () => [knownSum(read("roles/queue").value?.queues, (it) => (it.error ? null : it.ready)), "waiting"];
 
 // Each tier follows the first of those that it gets requests `from`.
 const TIERS = [
@@ -23,9 +29,9 @@ const TIERS = [
   { id: "web", title: "Web", depth: 2, from: ["lb", "cdn"], metric: "web_requests", noun: "req", page: "apps" },
   { id: "db", title: "Databases", depth: 3, from: ["web"], metric: "queries", noun: "queries", page: "databases" },
   { id: "cache", title: "Cache", depth: 3, from: ["web"], metric: "cache_commands", noun: "ops", page: "caches" },
-  { id: "redis", title: "Redis", depth: 3, from: ["web"], page: "databases" },
+  { id: "redis", title: "Redis", depth: 3, from: ["web"], figure: redisKeys, page: "databases" },
   { id: "files", title: "Files", depth: 3, from: ["web"], metric: "s3_requests", noun: "req", page: "buckets" },
-  { id: "queue", title: "Queues", depth: 3, from: ["web"], metric: "jobs_published", noun: "jobs", page: "queues" },
+  { id: "queue", title: "Queues", depth: 3, from: ["web"], metric: "jobs_published", figure: waitingJobs, page: "queues" },
   { id: "worker", title: "Workers", depth: 4, from: ["queue"], metric: "jobs_finished", noun: "jobs", page: "queues" },
 ];
 const METRICS = [...new Set(TIERS.flatMap((tier) => tier.metric ?? [])), "errors"];
@@ -89,6 +95,7 @@ function explanation({ title, reasons }) {
 
 function tile(tier) {
   const { id, title, x, y, width, nodes, rate, noun } = tier;
+  const [figure, unit] = tier.figure?.() ?? [rate, `${noun}/s`];
   const isDown = nodes.length > 0 && !nodes.some((node) => node.state === "alive");
   const shown = [...nodes].sort((a, b) => (a.state === "alive") - (b.state === "alive")).slice(0, width < 160 ? 3 : MAX_NODE_DOTS);
   const where = nodes.map((node) => `${node.name} (${node.state})`).join(", ");
@@ -98,7 +105,7 @@ function tile(tier) {
       h("rect", { width, height: TILE_HEIGHT, rx: 10 }),
       h("g", { transform: `translate(8 ${TILE_HEIGHT - 22})` }, sparkPaths(tier.values, width - 16, 16)),
       h("text.tier-name", { x: 12, y: 20 }, title),
-      noun && h("text.tier-rate", { x: 12, y: 41 }, format.number(rate), h("tspan", ` ${noun}/s`),
+      h("text.tier-rate", { x: 12, y: 41 }, format.number(figure), h("tspan", ` ${unit}`),
         tier.errors > 0 && tier.errors >= FAILING_RATIO * rate && h("tspan.bad", ` ${format.percent(tier.errors / rate)} 5xx`)),
       shown.map((node, index) => h("circle", { class: toneOf(node.state), r: 3, cy: 16, cx: width - 13 - index * 9 }))));
 }

@@ -1,9 +1,10 @@
 // The picture of a replicated store: its primary and the replicas that follow it.
 
 import { h } from "./dom.js";
+import { failures } from "./faults.js";
 import * as format from "./format.js";
 import { link } from "./route.js";
-import { badge, muted, prose, toneOf } from "./ui.js";
+import { badge, failureBadge, muted, prose, toneOf } from "./ui.js";
 
 function box(node, tone, description, extra) {
   return h("div.replica", { key: node, class: tone },
@@ -21,8 +22,8 @@ export function replicaSet(shard, action = () => null) {
     followers.length ? h("div.followers", followers) : h("div.alone", badge("no replicas", "warn")));
 }
 
-export function storeBadge(shards) {
+export function storeBadge(status, shards) {
   if (shards.some((shard) => !shard.primary)) return badge("no primary", "bad");
   const isDegraded = shards.some((shard) => shard.replicas.some((replica) => replica.state !== "serving"));
-  return isDegraded ? badge("degraded", "warn") : badge("healthy", "good");
+  return failureBadge(failures(status, "store", shards[0].database)) || (isDegraded ? badge("degraded", "warn") : badge("healthy", "good"));
 }

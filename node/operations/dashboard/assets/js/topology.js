@@ -2,10 +2,11 @@
 
 import { encoded } from "./api.js";
 import { h } from "./dom.js";
+import { failures } from "./faults.js";
 import * as format from "./format.js";
 import { link } from "./route.js";
 import { read } from "./store.js";
-import { badge, meter, muted, prose, stateBadge, toneOf } from "./ui.js";
+import { badge, failureBadge, meter, muted, prose, stateBadge, toneOf } from "./ui.js";
 
 /** The last measurements of a node's machine. Those of an unreachable node would mislead. */
 export function hostOf(node) {
@@ -20,9 +21,9 @@ export function hostMeters(host) {
     meter("Disk", 1 - host.disk_available / (host.disk_total || 1)));
 }
 
-export function nodeBadges(node) {
+export function nodeBadges(status, node) {
   return [
-    node.state !== "alive" && stateBadge(node.state),
+    node.state === "alive" ? failureBadge(failures(status, "node", node.name)) : stateBadge(node.state),
     node.control === "leader" && badge("leader", "info"),
     node.draining ? badge("draining", "warn") : node.cordoned && badge("cordoned", "warn"),
   ];
@@ -30,10 +31,10 @@ export function nodeBadges(node) {
 
 export const roleChips = (node) => h("div.chips", node.roles.map((role) => h("span.chip", role)), !node.roles.length && muted("no roles"));
 
-function nodeTile(node) {
+function nodeTile(status, node) {
   const host = hostOf(node);
   return h("a.node", { key: node.name, href: link(["nodes", node.name]), class: node.state !== "alive" && toneOf(node.state) },
-    h("div.row", h("span.dot", { class: toneOf(node.state) }), h("strong.grow", node.name), nodeBadges(node)),
+    h("div.row", h("span.dot", { class: toneOf(node.state) }), h("strong.grow", node.name), nodeBadges(status, node)),
     roleChips(node),
     host ? hostMeters(host) : muted(node.state === "alive" ? "No measurements yet" : "Unreachable"));
 }
@@ -64,7 +65,7 @@ export function dataCenters(status) {
     return h("div.card.stack.center", { key: name, style: { "--nodes": Math.min(4, nodes.length) } },
       h("div.row", h("h3", name), h("span.muted.grow", `${alive} of ${format.plural(nodes.length, "node")} up`), verdict),
       facts.length > 0 && h("span.muted", facts.join(" · ")),
-      h("div.nodes", nodes.map(nodeTile)),
+      h("div.nodes", nodes.map((node) => nodeTile(status, node))),
       reasons);
   }));
 }

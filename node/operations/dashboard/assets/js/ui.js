@@ -40,6 +40,14 @@ export function notice(tone, content, action) {
   return h("div.notice", { class: tone }, icon(tone), h("div.grow", content), action);
 }
 
+/** A finding of `ctl doctor`, with its remedy. */
+export function findingNotice({ failing, severity, message, next }, action) {
+  return notice(failing || severity === "problem" ? "bad" : "warn", [h("p.lines", prose(message)), next && h("p.muted", "Next: ", prose(next))], action);
+}
+
+export const failureNotices = (failures) => failures.length > 0 && h("div.notices", failures.map((it) => findingNotice(it)));
+export const failureBadge = (failures) => failures.length > 0 && badge(failures.some((it) => it.check === "sessions") ? "blocked" : "unhealthy", "bad");
+
 export function failureText({ what, why, next }) {
   return [h("strong", format.sentence(what)), why && h("p.lines", prose(why)), next && h("p", "Next: ", prose(next))];
 }

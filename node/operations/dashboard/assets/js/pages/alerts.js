@@ -5,7 +5,7 @@ import * as format from "../format.js";
 import { around } from "../incidents.js";
 import { link } from "../route.js";
 import { read } from "../store.js";
-import { badge, empty, heading, loaded, muted, notice, prose, section, table } from "../ui.js";
+import { badge, empty, findingNotice, heading, loaded, muted, notice, prose, section, table } from "../ui.js";
 
 const MAX_RESOLVED = 20;
 
@@ -58,7 +58,7 @@ function checks(findings) {
   const open = findings.filter((finding) => finding.severity !== "ok");
   const passed = findings.length - open.length;
   return h("div.notices",
-    open.map(({ severity, message, next }) => notice(severity === "problem" ? "bad" : "warn", [h("p.lines", prose(message)), next && h("p.muted", "Next: ", prose(next))])),
+    open.map((finding) => findingNotice(finding)),
     passed > 0 && notice("good", `${format.plural(passed, "check")} passed.`));
 }
 

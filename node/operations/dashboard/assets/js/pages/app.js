@@ -3,19 +3,19 @@
 import { restartButton, rollbackButton, scaleButton, setVariableButton, unsetVariableButton } from "../actions.js";
 import { encoded } from "../api.js";
 import { h } from "../dom.js";
-import { FAILING_RATIO, errorRatio, isOverloaded } from "../faults.js";
+import { FAILING_RATIO, errorRatio, failures, isOverloaded } from "../faults.js";
 import * as format from "../format.js";
 import { graph, graphs, readHistory, seriesOf } from "../history.js";
 import { incidentNotice, newestIncidents } from "../incidents.js";
 import { link } from "../route.js";
 import { can, session } from "../session.js";
 import { read } from "../store.js";
-import { ago, badge, choices, dots, empty, forbidden, heading, loaded, muted, periodPicker, section, stateBadge, stats, table } from "../ui.js";
+import { ago, badge, choices, dots, empty, failureBadge, failureNotices, forbidden, heading, loaded, muted, periodPicker, section, stateBadge, stats, table } from "../ui.js";
 import { logsTab } from "./logs.js";
 import { routesTab } from "./routes.js";
 import { runsTab } from "./runs.js";
 
-export function appBadges(app) {
+export function appBadges(status, app) {
   if (!app.release) return [badge("not deployed", "warn")];
   const { healthy, want } = app.web;
   const health = () => {
@@ -23,6 +23,8 @@ export function appBadges(app) {
     if (want > 0 && healthy === 0) return badge("down", "bad");
     if (isOverloaded(app)) return badge("overloaded", "bad");
     if (errorRatio(app) >= FAILING_RATIO) return badge("failing", "bad");
+    const found = failures(status, "app", app.name);
+    if (found.length) return failureBadge(found);
     return [app.web, ...(app.workers ?? [])].some((it) => it.healthy < it.want) ? badge("degraded", "warn") : badge("healthy", "good");
   };
   return [badge(`release ${app.release}`), health(), app.home && badge(`home ${app.home}`)];
@@ -134,7 +136,9 @@ export function appPage(status, name, selected = "graphs") {
   const tabs = Object.entries(TABS).filter(([, tab]) => !tab.isPrivate || can.readPrivate(name));
   const tab = tabs.find(([id]) => id === selected)?.[1];
   return [
-    heading(name, { parent, badges: appBadges(app), subtitle: app.domain, controls: [tab?.hasPeriod && periodPicker(), app.release > 0 && restartButton(name)] }),
+    heading(name, { parent, badges: appBadges(status, app), subtitle: app.domain, controls: [tab?.hasPeriod && periodPicker(), app.release > 0 && restartButton(name)] }),
+    // The graphs have a notice for each incident.
+    failureNotices(failures(status, "app", name).filter((it) => it.check !== "errors")),
     choices("Sections", tabs.map(([id, { title }]) => [title, link(["apps", name, id]), id === selected]), "nav.tabs"),
     h("div.stack.wide", { key: selected }, tab ? tab.render(app) : empty("There is no such section, or your role may not open it.")),
   ];

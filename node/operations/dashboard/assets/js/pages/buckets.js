@@ -12,9 +12,9 @@ const GRAPHS = [
   { title: "S3 requests", lines: { s3_requests: "requests" } },
 ];
 
-function bucketCard({ app, quota, usage, store }) {
+function bucketCard(status, { app, quota, usage, store }) {
   return h("div.card.stack", { key: app },
-    h("div.row", h("h3.grow", app), store && storeBadge([store])),
+    h("div.row", h("h3.grow", app), store && storeBadge(status, [store])),
     stats(["Objects", format.count(usage?.objects)], ["Size", format.bytes(usage?.bytes)], ["Quota", quota ? format.bytes(quota) : "none"]),
     quota > 0 && usage && meter("Quota used", usage.bytes / quota),
     usage?.unavailable > 0 && notice("bad", `No reachable replica has ${format.plural(usage.unavailable, "blob")}.`),
@@ -22,8 +22,8 @@ function bucketCard({ app, quota, usage, store }) {
     store && replicaSet(store));
 }
 
-export function bucketsPage() {
+export function bucketsPage(status) {
   return [heading("Buckets", { controls: periodPicker() }), loaded(read("roles/files"), (buckets) => buckets.length
-    ? [h("div.cards", buckets.map(bucketCard)), graphs(GRAPHS)]
+    ? [h("div.cards", buckets.map((it) => bucketCard(status, it))), graphs(GRAPHS)]
     : empty(prose("There are no buckets. An app gets one with `[files]` in its rung.toml.")))];
 }

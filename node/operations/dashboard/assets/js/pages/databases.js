@@ -3,20 +3,21 @@
 import { promoteButton } from "../actions.js";
 import { encoded } from "../api.js";
 import { h } from "../dom.js";
+import { failures } from "../faults.js";
 import * as format from "../format.js";
 import { graphs } from "../history.js";
 import { replicaSet, storeBadge } from "../replicas.js";
 import { link } from "../route.js";
 import { can } from "../session.js";
 import { read } from "../store.js";
-import { ago, badge, empty, heading, loaded, muted, notice, periodPicker, prose, section, table } from "../ui.js";
+import { ago, badge, empty, failureNotices, heading, loaded, muted, notice, periodPicker, prose, section, table } from "../ui.js";
 import { redisStores } from "./redis.js";
 
 const SLOTS = 16_384;
 const MAX_STATEMENTS = 10;
 const ENGINES = { embedded: "embedded", postgres: "PostgreSQL" };
 
-const badges = (shards) => [badge(ENGINES[shards[0].engine]), shards.length > 1 && badge(`${shards.length} shards`), storeBadge(shards)];
+const badges = (status, shards) => [badge(ENGINES[shards[0].engine]), shards.length > 1 && badge(`${shards.length} shards`), storeBadge(status, shards)];
 
 function shardMap({ shards, tables }) {
   const placement = ({ spread }) => (spread.key ? ["sharded by ", h("code", spread.key)] : { reference: "on every shard", schema: "with its schema" }[spread] ?? "on shard 0");
@@ -34,6 +35,7 @@ function shardMap({ shards, tables }) {
 }
 
 const sql = (it) => h("code.sql", it.text);
+const blocker = (it) => (it.locked_by && it.locked_by !== it.text ? [h("code.sql", it.locked_by), h("div.muted", "took the lock; later:"), sql(it)] : sql(it));
 
 function slowQueries(name, top) {
   const slow = top.slow.filter((it) => it.database === name).reverse().slice(0, MAX_STATEMENTS);
@@ -51,7 +53,7 @@ function sessions(name, top) {
   const open = (top.sessions ?? []).filter((it) => it.database === name);
   if (!open.length) return empty("No session blocks another or has a long transaction.");
   return table(open, (it) => `${it.node} ${it.pid} ${open.indexOf(it)}`, {
-    Statement: sql,
+    Statement: blocker,
     Session: (it) => [`${it.pid} on ${it.node}`, h("div.muted", it.application)],
     State: (it) => badge(it.active ? "active" : "idle", it.blocked ? "bad" : "warn"),
     "#Age": (it) => format.duration(it.age_ms),
@@ -64,7 +66,7 @@ function pastBlockers(name, top) {
   const past = (top.past_blockers ?? []).filter((it) => it.database === name);
   if (!past.length) return empty("No statement has blocked writers for a second.");
   return table(past, (it) => `${it.node} ${it.text}`, {
-    Statement: sql,
+    Statement: blocker,
     "#Held the lock": (it) => format.duration(it.age_ms),
     "#Blocked writers": (it) => format.number(it.blocked),
   });
@@ -82,9 +84,9 @@ function topStatements(statements) {
   });
 }
 
-function statements(name, engine) {
+function statements(status, name, engine) {
   if (!can.administer()) return section("Slow queries", empty("Only admins can read statements, since these can contain stored data."));
-  const top = read("roles/db", { everyMs: 15_000 });
+  const top = read("roles/db", { everyMs: failures(status, "store", name).length ? 3000 : 15_000 });
   // The embedded engine counts statements by node, not by database.
   const [title, select] = engine === "postgres"
     ? ["Statements by total time", (it) => (it.postgres ?? []).filter(({ database }) => database === name)]
@@ -97,7 +99,7 @@ function statements(name, engine) {
   ];
 }
 
-function databasePage(name, shards) {
+function databasePage(status, name, shards) {
   const parent = { label: "Databases", href: link(["databases"]) };
   if (!shards.length) return [heading(name, { parent }), empty("There is no such database.")];
   const [{ engine }] = shards;
@@ -106,25 +108,26 @@ function databasePage(name, shards) {
     { title: "Replication lag", by: "node", lines: { replication_lag: ({ node }) => node } },
   ], { app: name });
   return [
-    heading(name, { parent, badges: badges(shards), controls: periodPicker() }),
+    heading(name, { parent, badges: badges(status, shards), controls: periodPicker() }),
+    failureNotices(failures(status, "store", name)),
     h(shards.length > 1 ? "div.stack.wide" : "div.columns",
       section("Replicas", h("div.cards", shards.map((shard) => h("div.card.stack", { key: shard.shard },
         shards.length > 1 && h("h3", `Shard ${shard.shard}`), replicaSet(shard, (node) => promoteButton(shard, node)))))),
       (engine === "embedded" || shards.length > 1) && can.inspect(name) && section("Shard map", loaded(read(encoded`roles/db/${name}/shards`, { everyMs: 10_000 }), shardMap))),
     history,
-    statements(name, engine),
+    statements(status, name, engine),
   ];
 }
 
 export function databasesPage(status, selected) {
   const shardsOf = (name) => status.db.filter((shard) => shard.database === name);
-  if (selected) return databasePage(selected, shardsOf(selected));
+  if (selected) return databasePage(status, selected, shardsOf(selected));
   const names = [...new Set(status.db.map((shard) => shard.database))];
   if (!names.length) {
     return [heading("Databases"), empty(prose("There are no SQL databases. An app gets one with `[db]` in its rung.toml.")), redisStores(status)];
   }
   const card = (name) => h("div.card.stack", { key: name },
-    h("div.row", h("h3.grow", h("a", { href: link(["databases", name]) }, name)), badges(shardsOf(name))),
+    h("div.row", h("h3.grow", h("a", { href: link(["databases", name]) }, name)), badges(status, shardsOf(name))),
     replicaSet(shardsOf(name)[0]));
   return [
     heading("Databases", { controls: periodPicker() }),

@@ -2,11 +2,12 @@
 
 import { nodeButtons } from "../actions.js";
 import { h } from "../dom.js";
+import { failures } from "../faults.js";
 import * as format from "../format.js";
 import { graphs } from "../history.js";
 import { link } from "../route.js";
 import { dataCenters, hostOf, lossVerdict, nodeBadges, roleChips } from "../topology.js";
-import { empty, heading, notice, periodPicker, section, stateBadge, stats, table } from "../ui.js";
+import { empty, failureNotices, heading, notice, periodPicker, section, stateBadge, stats, table } from "../ui.js";
 
 const byNode = ({ node }) => node;
 
@@ -52,8 +53,9 @@ function nodePage(status, name) {
   const [verdict, reasons] = lossVerdict(name);
   const subtitle = [node.dc, node.address, node.version && `version ${node.version}`].filter(Boolean).join(" · ");
   return [
-    heading(name, { parent, subtitle, badges: [node.state === "alive" && stateBadge(node.state), nodeBadges(node)], controls: nodeButtons(node, contents(status, node)) }),
+    heading(name, { parent, subtitle, badges: [node.state === "alive" && stateBadge(node.state), nodeBadges(status, node)], controls: nodeButtons(node, contents(status, node)) }),
     node.state !== "alive" && notice("bad", `${status.cluster.answered_by} cannot reach this node. Its instances are listed as they were last reported.`),
+    failureNotices(failures(status, "node", name).filter((it) => it.check !== "nodes")),
     h("div.card.stack",
       host && stats(
         ["CPU", `${format.percent(host.cpu)} of ${format.plural(host.cores, "core")}`],

@@ -1,16 +1,23 @@
 // The front page: what needs attention, the request flow, the data centers and the apps.
 
 import { h } from "../dom.js";
+import { failures } from "../faults.js";
 import { flow } from "../flow.js";
 import * as format from "../format.js";
 import { incidentNotice, newestIncidents } from "../incidents.js";
 import { link } from "../route.js";
 import { dataCenters } from "../topology.js";
-import { badge, heading, notice, prose, section } from "../ui.js";
+import { badge, findingNotice, heading, notice, prose, section } from "../ui.js";
 import { alertLink } from "./alerts.js";
 import { appCards, readTraffic } from "./apps.js";
 
 const MAX_OF_A_KIND = 4;
+
+function failureNotice(failure) {
+  const { app, node, store, check } = failure;
+  const page = check === "backlog" ? ["queues"] : store && store === app ? ["databases", store] : app ? ["apps", app] : node && ["nodes", node];
+  return findingNotice(failure, page && h("a", { href: link(page) }, "Details"));
+}
 
 function problems(status) {
   const alerts = (status.alerts ?? []).filter((alert) => !alert.silenced);
@@ -20,14 +27,18 @@ function problems(status) {
   const isCovered = ({ rule, subject }) =>
     (rule === "error-rate" && incidents.some((it) => it.ongoing && it.app === subject)) ||
     (rule === "node-down" && unreachable.some((node) => node.name === subject));
+  const hasNotice = ({ check, message }) => ["errors", "nodes"].includes(check) || alerts.some((alert) => message.startsWith(alert.summary));
+  const failed = failures(status).filter((it) => !hasNotice(it));
   const notices = [
     !status.cluster.leader && notice("bad", [h("strong", "The cluster has no leader."), " Apps keep running, but changes are refused."]),
     unreachable.length > 0 && notice("bad", [h("strong", "Unreachable: "), unreachable.map((node) => `${node.name} (${node.state})`).join(", ")]),
     alerts.filter((alert) => !isCovered(alert)).slice(0, MAX_OF_A_KIND).map((alert) =>
       notice("bad", [h("strong", format.sentence(alert.summary)), ` (since ${format.time(alert.started_ms)})`], alertLink(alert))),
+    failed.slice(0, MAX_OF_A_KIND).map(failureNotice),
+    failed.length > MAX_OF_A_KIND && notice("bad", prose(`\`ctl doctor\` lists ${failed.length - MAX_OF_A_KIND} more.`)),
     incidents.map(incidentNotice),
   ];
-  const isHealthy = status.cluster.leader && !unreachable.length && !alerts.length && !incidents.some((it) => it.ongoing) &&
+  const isHealthy = status.cluster.leader && !failures(status).length && !unreachable.length && !alerts.length && !incidents.some((it) => it.ongoing) &&
     status.apps.every((app) => app.web.healthy > 0 || app.web.want === 0) && status.db.every((shard) => shard.primary);
   return { notices, isHealthy };
 }
@@ -39,7 +50,8 @@ function running(status) {
   });
 }
 
-function warnings({ warnings }) {
+function warnings(status) {
+  const warnings = status.warnings.filter((warning) => failures(status).every((it) => it.message !== warning));
   if (warnings.length < 2) return warnings.map((warning) => notice("warn", prose(warning)));
   return notice("warn", h("details", h("summary", format.plural(warnings.length, "warning")), h("ul", warnings.map((it) => h("li", prose(it))))));
 }

@@ -21,11 +21,11 @@ function appQueues(app, queues, workers = []) {
   return section(app, [
     graphs(GRAPHS, { app }),
     table(queues, (queue) => queue.name, {
-      Queue: (queue) => h("strong", queue.name),
-      Leader: (queue) => queue.leader ?? badge("none", "bad"),
-      "#Waiting": (queue) => format.count(queue.ready),
+      Queue: (queue) => [h("strong", queue.name), queue.error && h("div.muted", prose(queue.error))],
+      Leader: (queue) => queue.leader ?? badge(queue.error ? "failing" : "none", "bad"),
+      "#Waiting": (queue) => format.count(queue.error ? null : queue.ready),
       "#In progress": (queue) => format.count(queue.unacked_unknown ? null : queue.unacked),
-      "#Consumers": (queue) => queue.consumers,
+      "#Consumers": (queue) => format.count(queue.error ? null : queue.consumers),
       "#Oldest": (queue) => format.duration(queue.ready ? queue.oldest_ms : null),
     }),
   ], h("div.row", controls));
