@@ -106,8 +106,9 @@ class Shop(unittest.TestCase):
         return json.loads(self.rung.ctl("queue", "ls", "-o", "json"))["queues"]
 
     def jobs(self, queue):
-        """The waiting and the running jobs, or None if the queue is not listed."""
-        return next(((it["ready"], it["unacked"]) for it in self.queues() if it["name"] == queue), None)
+        """The waiting and the running jobs, or None if the queue is not measured."""
+        measured = (it for it in self.queues() if it["name"] == queue and "error" not in it)
+        return next(((it["ready"], it["unacked"]) for it in measured), None)
 
 
 class Libraries(Shop):
@@ -241,6 +242,9 @@ class Sources(Shop):
             for report in (deployed, findings, self.rung.ctl("explain", f"shop/{name}")):
                 self.assertIn(cause, " ".join(report.split()))
         self.assertEqual(self.workers("keys")["want"], 0)
+        # A queue that the app has not created yet is no failure.
+        failing = {it["name"] for it in self.queues() if "error" in it}
+        self.assertEqual(failing, {"sql:rows", "sql:writer", "sql:unnamed"})
 
         past, future = int(time.time()) - 1, int(time.time()) + 3600
         self.redis("RPUSH list a b", "ZADD ranked 9 c", "HSET taken d 1")

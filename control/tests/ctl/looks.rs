@@ -45,6 +45,27 @@ warning: request rates lack samples of n3 from the last minute
 }
 
 #[tokio::test]
+async fn a_status_reports_the_failures_of_one_app_and_the_cluster_and_succeeds() {
+    let world = World::new().await;
+    let failure = |message| finding(Severity::Problem, "any", message, "");
+    world.fake.state().status.failures = vec![
+        failure("n3 is down").on_node("n3"),
+        failure("the Redis of photos is full").of_store("redis/photos"),
+        failure("the Redis of blog is full").of_store("redis/blog"),
+    ];
+    world.fake.state().status.warnings =
+        ["n3 is down", "photos/0 is slow", "photos-2 is slow"].map(String::from).into();
+    let all = world.ctl(&["status"]).await;
+    assert_eq!((all.code, all.out.matches("failing: ").count()), (0, 3), "{all:?}");
+    assert_eq!(all.out.matches("n3 is down").count(), 1, "{all:?}");
+    let one = world.ctl(&["status", "--app", "photos"]).await;
+    let lines = "warning: photos/0 is slow\n\nfailing: n3 is down\nfailing: the Redis of photos is full\nnext";
+    assert!(one.code == 0 && one.out.contains(lines), "{one:?}");
+    let unknown = world.ctl(&["status", "--app", "blog"]).await;
+    assert!(unknown.code == 5 && unknown.err.contains("there is no app blog"), "{unknown:?}");
+}
+
+#[tokio::test]
 async fn names_are_one_a_line() {
     let world = World::new().await;
     assert_eq!(world.ctl(&["node", "ls", "-o", "name"]).await.out, "n1\nn2\nn3\n");

@@ -1,4 +1,4 @@
-//! The dashboard in Chromium. tests/clients/dashboard/main.js has the steps.
+//! The dashboard in Chromium. The scripts in tests/clients/dashboard have the steps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,14 @@ fn missing() -> Option<&'static str> {
 
 fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/dashboard").join(path)
+}
+
+fn script(cluster: &Cluster, name: &str) -> Command {
+    let mut node = Command::new("node");
+    node.arg(source(name)).env("NODE_CLIENTS", installed("node")).env("CHROMIUM", CHROMIUM);
+    node.env("CTL", cluster.program("ctl")).env("RUNG_DATA", cluster.data("n1"));
+    node.env("NODE_IP", cluster.ip("n1").to_string());
+    node
 }
 
 /// Two nodes in two data centers. n1 has an operator port.
@@ -65,13 +73,25 @@ fn a_browser_finds_a_failed_release_and_changes_what_its_role_permits() {
         let command = format!("operator add {arguments}");
         cluster.ctl(&Vec::from_iter(command.split(' '))).expect(0).stdout.trim().to_owned()
     };
-    let mut browser = Command::new("node");
-    browser.arg(source("main.js")).env("NODE_CLIENTS", installed("node")).env("CHROMIUM", CHROMIUM);
-    browser.env("CTL", cluster.program("ctl")).env("RUNG_DATA", cluster.data("n1"));
-    browser.env("NODE_IP", cluster.ip("n1").to_string());
+    let mut browser = script(&cluster, "main.js");
     browser.env("BALANCER", cluster.http("n1").to_string());
     browser.env("N2_PID", cluster.pid("n2").to_string());
     browser.env("VIEWER_TOKEN", token("vera --role viewer"));
     browser.env("DEPLOYER_TOKEN", token("dora --role deployer --app shop"));
     run(&mut browser, BROWSER_TIMEOUT).expect(0).saying("the dashboard works");
+}
+
+// test: slice
+#[test]
+fn badges_follow_a_blocked_writer_and_a_failing_backlog() {
+    if skipped(missing()) {
+        return;
+    }
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let folder = cluster.new_folder();
+    fs::create_dir_all(&folder).unwrap();
+    fs::copy(source("jobs/rung.toml"), folder.join("rung.toml")).unwrap();
+    cluster.deploy(&folder).expect(0);
+    let mut browser = script(&cluster, "health.js");
+    run(&mut browser, BROWSER_TIMEOUT).expect(0).saying("the badges follow the failures");
 }

@@ -44,12 +44,23 @@ fn block_and_terminate(cluster: &Cluster, database: &str, statement: &str, shown
         });
         assert_eq!((blocker.pid.to_string(), &*blocker.application), (pid.clone(), "forgotten"));
         assert!(blocker.text.contains(shown), "{blocker:?}");
+        let failure = format!("failing: session {pid} of {database} ");
+        for node in ["n1", "n2", "n3"] {
+            eventually("every node's status names it", SOON, || {
+                let status = cluster.ctl_of(node, &["status", "--app", database]).expect(0);
+                assert!(!status.says(SECRET), "{status}");
+                status.says(&failure)
+            });
+        }
         cluster.ctl(&["db", "terminate", database, &pid, "--dry-run"]).expect(0);
         cluster.ctl(&["doctor"]).saying(&format!("`ctl db terminate {database} {pid}`"));
         cluster.ctl(&["db", "terminate", database, &pid]).expect(0);
     });
     assert!(query(&holder, "COMMIT").is_err());
     assert_eq!(query(&writers[0], "SELECT n FROM stock").unwrap(), ["2"]);
+    eventually("the failure ends", SOON, || {
+        cluster.status().failures.iter().all(|it| it.check != "sessions")
+    });
     cluster.ctl(&["db", "terminate", database, &pid]).expect(5);
     let slow = top(cluster).slow;
     assert!(

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rung_admin::{Limits, MetricsPort};
-use rung_api::{OperationState, SessionLink, Status};
+use rung_api::{OperationState, SessionLink, Severity, Status};
 use rung_proto::{Code, Failure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -154,6 +154,8 @@ async fn the_output_of_failed_processes_is_not_quoted() {
     over_unix(root.path(), "POST", "/api/v1/operations", change).await;
     until("it fails", || fake.state().operations[0].failure.is_some()).await;
     fake.state().status.apps[0].web.instances[0].problem = Some("password=hunter2".to_owned());
+    let finding = crate::fake::finding(Severity::Problem, "cron", "password=hunter2", "hunter2");
+    fake.state().status.failures.push(finding.of_app("photos"));
 
     let cookie = format!("cookie: {}", log_in(root.path(), server.tcp_addr()).await);
     for path in ["/api/v1/status", "/api/v1/operations", "/api/v1/operations/7"] {
