@@ -21,7 +21,7 @@ use rung_proto::trace::TraceId;
 
 pub use cache::{Answers, Key};
 pub use encode::{Severity, Status, failed_request, fatal};
-pub use frontend::{Bind, HEADER, Header, MAX_MESSAGE, Message, Target};
+pub use frontend::{Bind, First, HEADER, Header, MAX_MESSAGE, Message, Target};
 pub use limits::Limits;
 pub use port::{Cancellation, FurtherLogin, FurtherLogins, Place, Port, ServerConfig, UserRecord};
 pub use rung_sql_common::{SqlError, SqlState};

@@ -197,7 +197,8 @@ impl Port {
         self.imports.send_if_modified(|all| std::mem::replace(all, new) != *all);
     }
 
-    pub(crate) fn is_locked_out(&self, database: &str, user: &str) -> bool {
+    /// Whether an import of `database` refuses `user`.
+    pub fn is_locked_out(&self, database: &str, user: &str) -> bool {
         self.imports.borrow().get(database).is_some_and(|all| all.iter().all(|it| it != user))
     }
 

@@ -1,12 +1,15 @@
 //! Closes the sessions of logins that are no longer admitted.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
-use rung_db_wire::{Admitted, Login, Refused};
+use rung_db_wire::{Admitted, First, Login, Refused};
 use rung_postgres::when_woken;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
 
 use super::{Shared, open_session};
 
@@ -39,4 +42,31 @@ pub async fn open_revocable(
         }
     };
     Ok((Box::new(|wire| until_revoked(wire).boxed()), greeting))
+}
+
+/// During an import, forwards a relayed connection's first message and returns its user.
+/// Otherwise it returns the empty name, which any later import locks out.
+pub async fn import_login(
+    shared: &Shared,
+    database: &str,
+    client: &mut (impl AsyncRead + Unpin),
+    server: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<String> {
+    if !shared.is_locked_out(database, "") {
+        return Ok(String::new());
+    }
+    let forward = async {
+        let mut first = Vec::new();
+        while First::length(&first).map_err(io::Error::other)?.is_none() {
+            first.push(client.read_u8().await?);
+        }
+        server.write_all(&first).await?;
+        let Ok(First::Startup { parameters, .. }) = First::parse(&first) else {
+            return Ok(String::new());
+        };
+        // PostgreSQL uses the last value of a repeated parameter.
+        let user = parameters.into_iter().rfind(|(name, _)| *name == "user");
+        Ok(user.map(|(_, user)| user.to_owned()).unwrap_or_default())
+    };
+    timeout(shared.config.limits.startup, forward).await?
 }

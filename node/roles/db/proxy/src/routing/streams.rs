@@ -11,6 +11,7 @@ use rung_transport::MeshStream;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::sync::watch;
 
+use super::logins::import_login;
 use super::{
     CLIENT, CODE_NOT_HERE, MONITOR, PEER, PIECE, PRIMARY_OF, PostgresPlaces, READER, REPLICA_OF,
     Shared, connect_here, parse_header, pass_on, server_header,
@@ -49,8 +50,10 @@ async fn until_replaced(mut places: watch::Receiver<Arc<PostgresPlaces>>, source
 pub async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshStream) {
     let places = shared.postgres.borrow().clone();
     let (header, source) = split_header(&header);
-    let way = parse_header(header).and_then(|(group, term)| {
-        let place = places.values().find(|place| place.group == group)?;
+    let target = parse_header(header).and_then(|(group, term)| {
+        Some((places.iter().find(|(_, place)| place.group == group)?, term))
+    });
+    let way = target.and_then(|((_, place), term)| {
         let primary = place.socket.as_ref();
         match term {
             CLIENT | PEER => Some((primary.filter(|_| place.serves)?, place.lease.as_ref(), term)),
@@ -63,21 +66,31 @@ pub async fn serve_stream(shared: Arc<Shared>, header: Bytes, mut stream: MeshSt
             _ => Some((primary.filter(|_| place.term == term)?, None, term)),
         }
     });
-    let Some((socket, lease, who)) = way else { return stream.abort(CODE_NOT_HERE) };
+    let (Some(((database, _), _)), Some((socket, lease, who))) = (target, way) else {
+        return stream.abort(CODE_NOT_HERE);
+    };
     let Ok(mut server) = connect_here(socket, who).await else {
         return stream.abort(CODE_NOT_HERE);
     };
-    let group = parse_header(header).filter(|_| who == CLIENT).map(|(group, _)| group);
-    let database = places.iter().find(|(_, place)| Some(place.group) == group);
-    let _counted =
-        database.map(|(name, _)| Arc::clone(&super::progress_of(&shared, name).sessions));
+    let counted = (who == CLIENT).then(|| super::progress_of(&shared, database));
+    let _counted = counted.map(|progress| Arc::clone(&progress.sessions));
     let passed = match lease {
         Some(lease) => {
+            // The other node may not know of an import yet, so the primary's node enforces it too.
+            let login = import_login(&shared, database, &mut stream, &mut server).await;
+            let Ok(user) = login else { return stream.abort(CODE_NOT_HERE) };
             let patience = shared.config.limits.primary_wait;
             let replaced = until_replaced(shared.postgres.clone(), source);
+            let closed = async {
+                tokio::select! {
+                    () = replaced => {}
+                    () = shared.locked_out(database, &user) => {}
+                }
+            };
             tokio::select! {
+                biased;
+                () = when_woken(closed) => Err(std::io::ErrorKind::ConnectionAborted.into()),
                 passed = pass_on(&mut stream, &mut server, lease, patience) => passed,
-                () = when_woken(replaced) => Err(std::io::ErrorKind::ConnectionAborted.into()),
             }
         }
         None => copy_bidirectional_with_sizes(&mut stream, &mut server, PIECE, 4 * PIECE)

@@ -169,14 +169,6 @@ impl Job {
         let Self { replicas, database, home, record, progress, .. } = self;
         let (host, mut source) = (&replicas.host, self.exclusive(service).await?);
         self.report(None).await;
-        // Each node closes its writers' connections when it learns of the import.
-        let state = host.control.state();
-        let is_behind = |view: rung_control_plane::View| {
-            state.nodes.keys().any(|node| view.is_up(*node) && view.applied(*node) < state.index)
-        };
-        while is_behind(host.view()) {
-            sleep(POLL_INTERVAL / 10).await;
-        }
         Target::connect(home, database).await?.close_sessions().await?;
         let file = || scratch_file(host, "a scratch file cannot be created").map_err(transient);
         let load =
