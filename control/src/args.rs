@@ -2,6 +2,7 @@
 
 mod access;
 pub mod alerts;
+pub mod app_option;
 mod apps;
 mod archives;
 mod backup;
@@ -36,10 +37,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Parser, Subcommand};
 use rung_proto::{Failure, Role};
 
 pub use self::access::{AddOperatorArguments, ContextCommand, LoginArguments, OperatorCommand};
+pub use self::app_option::AppFilter;
 pub use self::apps::{AppCommand, BlockArguments, EnvCommand};
 pub use self::archives::{ArchiveArguments, ArchiveCommand};
 pub use self::backup::{BackupCommand, RestoreArguments, SetupArguments};
@@ -57,7 +60,7 @@ pub use self::dns::{DnsCommand, DnsImport};
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::history::HistoryArguments;
 pub use self::init::InitArguments;
-pub use self::logs::{LogTime, LogsArguments};
+pub use self::logs::{EventsArguments, LogTime, LogsArguments, Since};
 pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
 pub use self::recovery::{ConsentOptions, RecoverOptions, TailCommand};
@@ -78,33 +81,36 @@ const TEMPLATE: &str = "\
 
 {usage-heading} {usage}
 
-Inspection:
+Getting started:
+  init         Write rung.toml and .rungignore for an existing project
+  deploy       Deploy an app from a directory
   status       Show nodes, apps, operations and warnings
+  logs         Show the logs of an app or role
+  env          Manage an app's environment variables and secrets
+  run          Run a command in an app's release and environment
+  db           Manage databases, backups and connection URLs
+  scale        Set the number of processes, replicas or nodes of a role
+  rollback     Roll back an app to an earlier release
+  doctor       Check the cluster and suggest repairs
+
+Inspection:
   dashboard    Serve the dashboard to a browser on this machine
   top          Show the resource usage of nodes and instances
   history      Show past request rates, errors, latency and other metrics
   events       Show events of nodes, instances, roles and operations
-  logs         Show the logs of an app or role
   trace        Trace a request from DNS to the database
-  doctor       Check the cluster and suggest repairs
   capacity     Show the use, headroom and bottleneck of each tier
   alert        List alerts, and manage their receivers, rules and silences
   explain      Explain an error code, operation, node or autoscaling decision
   audit        Show the audit log
 
 Apps:
-  init         Write rung.toml and .rungignore for an existing project
-  deploy       Deploy an app from a directory
   releases     List an app's releases
-  rollback     Roll back an app to an earlier release
   restart      Restart an app's web and worker processes
-  run          Run a command in an app's release and environment
   cron         List and run cron jobs
-  env          Manage an app's environment variables and secrets
   app          List, show and remove apps
 
 Databases:
-  db           Manage databases, backups and connection URLs
   promote      Promote a replica to primary without data loss
   shard        Shard a database across several primaries
 
@@ -127,7 +133,6 @@ Nodes and roles:
   node         List, drain, cordon and remove nodes
   role         Assign a role to a node, or remove it
   move         Move a role to another node
-  scale        Set the number of processes, replicas or nodes of a role
   grow         Spread every tier over the nodes that were added
   rebalance    Even out replicas, primaries and processes now
   token        Manage join tokens
@@ -157,6 +162,7 @@ Every change runs on the cluster as an operation. ctl streams its steps, and
 Ctrl-C does not cancel it; `ctl op cancel` does. `--dry-run` shows the plan
 without applying it.
 
+Name an app with -a APP. Beside its rung.toml, most commands need no name.
 A remote node is selected with `ctl login`, or with RUNG_URL and RUNG_TOKEN.
 
 Exit codes:
@@ -168,7 +174,7 @@ Exit codes:
 Examples:
   ctl --data .rung/n1 status
   ctl init && ctl deploy         # in your app's directory
-  ctl scale web 4 && ctl status -o json | jq .apps";
+  ctl scale web 4 && ctl status --json | jq .apps";
 
 /// Inspect and manage a Rung cluster
 #[derive(Parser, Debug)]
@@ -181,12 +187,21 @@ pub struct Arguments {
     /// Saved login to use [default: the current one; see `ctl context`]
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Output format: table (80 columns), wide (all columns), json, or name (names only)
+    /// Output format: table, wide (all columns), json, or name (names only)
     #[arg(short, long, global = true, value_name = "FORM", default_value = "table")]
     #[arg(hide_possible_values = true)]
     pub output: Format,
+    /// The same as -o json
+    #[arg(long, global = true, conflicts_with = "output")]
+    pub json: bool,
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// The value of `--data`. `RUNG_DATA` ranks below the options, and `Selection` reads it itself.
+pub fn data_option(matches: &ArgMatches) -> Option<PathBuf> {
+    let is_option = matches.value_source("data") == Some(ValueSource::CommandLine);
+    matches.get_one("data").filter(|_| is_option).cloned()
 }
 
 /// Refuses a URL in every argument that is a path.
@@ -230,7 +245,9 @@ fn role_parser() -> impl TypedValueParser<Value = Role> {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Show nodes, apps, operations and warnings
-    #[command(after_help = "Examples:\n  ctl status\n  ctl status -w\n  ctl status -a photos --json")]
+    #[command(
+        after_help = "Examples:\n  ctl status\n  ctl status -w\n  ctl status -a photos --json"
+    )]
     Status {
         /// Refresh on every change
         #[arg(short, long)]
@@ -244,16 +261,7 @@ pub enum Command {
     /// Show past request rates, errors, latency and other metrics
     History(HistoryArguments),
     /// Show events of nodes, instances, roles and operations
-    #[command(after_help = "Examples:\n  ctl events\n  ctl events -w -o json\n  \
-        ctl events --since 120")]
-    Events {
-        /// Stream new events
-        #[arg(short, long)]
-        watch: bool,
-        /// Show only events after this index of the control log
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        since: u64,
-    },
+    Events(EventsArguments),
     /// Show the logs of an app or role from all nodes
     Logs(LogsArguments),
     /// Trace a request from DNS to the database
@@ -365,7 +373,7 @@ pub enum Command {
     #[command(subcommand)]
     Queue(QueueCommand),
     /// Inspect and manage caches
-    #[command(after_help = "Examples:\n  ctl cache\n  ctl cache locate photos page:1\n  \
+    #[command(after_help = "Examples:\n  ctl cache ls\n  ctl cache locate photos page:1\n  \
         redis-cli -u $(ctl cache url photos)")]
     Cache {
         #[command(subcommand)]
@@ -398,7 +406,7 @@ pub enum Command {
         /// Node whose replica becomes the primary
         node: String,
         /// Database name, queue/APP, files/APP or redis/APP; optional if there is only one database
-        #[arg(long, value_name = "NAME")]
+        #[arg(short = 'a', long, visible_alias = "app", value_name = "DATABASE")]
         database: Option<String>,
         /// Shard number
         #[arg(long, value_name = "N", default_value_t = 0)]
@@ -480,13 +488,13 @@ pub enum Command {
         #[arg(long, value_name = "NODES", conflicts_with_all = ["count", "target_wait", "app", "database"])]
         pool: Option<PoolSize>,
         /// For replicas: change only this database
-        #[arg(long, value_name = "NAME")]
+        #[arg(long)]
         database: Option<String>,
         /// With a range: how long a job may wait before workers are added
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         target_wait: Option<Duration>,
-        /// App name; optional if there is only one
-        #[arg(long)]
+        /// App name [default: the only app, or else the one in ./rung.toml]
+        #[arg(short, long)]
         app: Option<String>,
         #[command(flatten)]
         options: ChangeOptions,
@@ -574,6 +582,9 @@ pub enum Command {
     Completions {
         /// Shell name
         shell: clap_complete::Shell,
+        /// For the scripts: print the names that complete the last of these words
+        #[arg(last = true, hide = true)]
+        words: Vec<String>,
     },
 }
 

@@ -8,6 +8,7 @@ mod cache;
 mod capacity;
 mod cdn;
 mod certificates;
+mod completions;
 mod console;
 mod cron;
 mod dashboard;
@@ -47,7 +48,6 @@ mod upgrade;
 
 use std::time::Duration;
 
-use clap::CommandFactory;
 use rung_api::{Change, Operation};
 use rung_proto::OperationId;
 
@@ -76,12 +76,13 @@ pub async fn run_with(
 ) -> Result<Exit, Trouble> {
     let client = || selection.client();
     match command {
-        Command::Completions { shell } => {
-            let mut command = Arguments::command();
-            // Into memory first: clap_complete panics when its writer fails.
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut command, "ctl", &mut script);
-            screen.print(&String::from_utf8_lossy(&script));
+        Command::Completions { shell, words } => {
+            screen.print(&match words.split_last() {
+                Some((last, words)) => {
+                    completions::names(words, last).await.unwrap_or_default().join("\n")
+                }
+                None => completions::script(shell),
+            });
             Ok(Exit::Done)
         }
         Command::Explain { subject } => explain::run(screen, client, subject.as_deref()).await,
@@ -96,7 +97,7 @@ pub async fn run_with(
         Command::Audit => inspect::audit(screen, &client()?).await,
         Command::Dashboard(arguments) => dashboard::run(screen, &client()?, arguments).await,
         Command::Ui => inspect::ui(screen, &client()?).await,
-        Command::Events { watch, since } => streams::events(screen, &client()?, watch, since).await,
+        Command::Events(arguments) => streams::events(screen, &client()?, arguments).await,
         Command::Logs(arguments) => logs::run(screen, &client()?, &arguments).await,
         Command::Init(arguments) => init::run(screen, &arguments),
         Command::Deploy(arguments) => deploy::run(screen, client, arguments).await,
@@ -173,8 +174,9 @@ pub async fn run_with(
 
 async fn op(screen: &Screen, client: &Client, command: OpCommand) -> Result<Exit, Trouble> {
     match command {
-        OpCommand::Ls => {
-            let operations: Vec<Operation> = client.get("/api/v1/operations").await?;
+        OpCommand::Ls(filter) => {
+            let mut operations: Vec<Operation> = client.get("/api/v1/operations").await?;
+            operations.retain(|it| filter.is_named_in(&it.summary));
             screen.show(
                 &operations,
                 |all| all.iter().map(|operation| operation.id.to_string()).collect(),

@@ -46,36 +46,24 @@ mod unsaved;
 mod watch;
 mod wire;
 
+use std::path::Path;
 use std::process::ExitCode;
 
-use clap::parser::ValueSource;
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, FromArgMatches};
+use rung_bundle::manifest::FILE_NAME;
 
-use crate::args::Arguments;
-use crate::output::{Exit, Screen, Trouble};
+use crate::args::{Arguments, app_option};
+use crate::output::{Exit, Format, Screen, Trouble};
 
 fn main() -> ExitCode {
-    let matches = Arguments::command().get_matches();
-    let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    // `RUNG_DATA` ranks below the options, and `Selection` reads it itself.
-    if matches.value_source("data") == Some(ValueSource::EnvVariable) {
-        arguments.data = None;
+    let (words, manifest) = (Vec::from_iter(std::env::args_os()), Path::new(FILE_NAME));
+    let (matches, app) = app_option::parse(&words, manifest).unwrap_or_else(|error| error.exit());
+    let (mut screen, mut result) = run(&matches, app);
+    if result.as_ref().is_err_and(|trouble| app_option::is_ambiguous(&trouble.failure))
+        && let Some((matches, app)) = app_option::infer(&words, manifest)
+    {
+        (screen, result) = run(&matches, Some(app));
     }
-    let screen = Screen::new(arguments.output);
-    if let Err(failure) = args::check_paths(&matches) {
-        screen.report(&failure);
-        return ExitCode::from(failure.code.exit_code());
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = match runtime {
-        Ok(runtime) => {
-            let result = runtime.block_on(commands::run(&screen, arguments));
-            // A file that is still read or a request under way must not delay the end.
-            runtime.shutdown_background();
-            result
-        }
-        Err(error) => Err(Trouble::internal("ctl could not start", error)),
-    };
     match result {
         Ok(exit) => ExitCode::from(exit.code()),
         Err(trouble) => {
@@ -83,6 +71,24 @@ fn main() -> ExitCode {
             ExitCode::from(trouble.exit)
         }
     }
+}
+
+fn run(matches: &ArgMatches, inferred_app: Option<String>) -> (Screen, Result<Exit, Trouble>) {
+    let mut arguments = Arguments::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    arguments.data = args::data_option(matches);
+    let screen = Screen::new(if arguments.json { Format::Json } else { arguments.output });
+    if let Some(app) = inferred_app {
+        screen.note(&format!("using the app {app} of ./{FILE_NAME}"));
+    }
+    let result = args::check_paths(matches).map_err(Trouble::from).and_then(|()| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| Trouble::internal("ctl could not start", error))?;
+        let result = runtime.block_on(commands::run(&screen, arguments));
+        // A file that is still read or a request under way must not delay the end.
+        runtime.shutdown_background();
+        result
+    });
+    (screen, result)
 }
 
 impl Exit {

@@ -44,7 +44,7 @@ pub struct AddOperatorArguments {
     #[arg(long, value_parser = role_parser())]
     pub role: OperatorRole,
     /// An app of a deployer, or a pattern such as 'shop-pr-*'; can be repeated
-    #[arg(long = "app", value_name = "APP")]
+    #[arg(short, long = "app", value_name = "APP")]
     pub apps: Vec<String>,
     /// A domain that a deployer may add to its apps, or *.DOMAIN; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN")]

@@ -18,6 +18,8 @@ pub enum AlertCommand {
         /// Show all retained alerts, not only the last 10 resolved ones
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        filter: super::AppFilter,
     },
     /// Add a receiver: a webhook, a chat, a pager, a heartbeat monitor, or mail recipients
     #[command(after_help = "Examples:\n  \

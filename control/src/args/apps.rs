@@ -62,7 +62,7 @@ pub enum EnvCommand {
 pub enum AppCommand {
     /// List apps
     #[command(after_help = "Example:\n  ctl app ls -o name")]
-    Ls,
+    Ls(super::AppFilter),
     /// Show an app and its instances
     #[command(after_help = "Example:\n  ctl app show photos")]
     Show {

@@ -23,7 +23,7 @@ pub enum BackupCommand {
     Setup(SetupArguments),
     /// Show the age of each app's newest restorable point
     #[command(after_help = "Examples:\n  ctl backup status\n  ctl backup status -o wide")]
-    Status,
+    Status(super::AppFilter),
     /// Wait until everything that has been acknowledged is in the target
     #[command(after_help = "Example:\n  ctl backup now --timeout 1h")]
     Now {

@@ -10,6 +10,9 @@ use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
 pub enum CacheCommand {
+    /// List the keys, memory and hit ratio of each app's cache on each node
+    #[command(after_help = "Examples:\n  ctl cache ls\n  ctl cache ls -a photos")]
+    Ls(super::AppFilter),
     /// Print the connection URL of an app's cache on this node, including the password
     #[command(
         after_help = "Examples:\n  ctl cache url photos\n  redis-cli -u $(ctl cache url photos)"

@@ -52,7 +52,7 @@ pub enum CdnCommand {
         #[arg(long, group = "what", value_name = "TAG")]
         tag: Option<String>,
         /// Purge all responses of this app
-        #[arg(long, group = "what", value_name = "APP")]
+        #[arg(short, long, group = "what", value_name = "APP")]
         app: Option<String>,
         #[command(flatten)]
         options: ChangeOptions,

@@ -16,7 +16,7 @@ use crate::deletion::Countdown;
 pub enum DbCommand {
     /// List databases with their primaries and replicas
     #[command(after_help = "Example:\n  ctl db ls")]
-    Ls,
+    Ls(super::AppFilter),
     /// Show a database and all its replicas
     #[command(after_help = "Example:\n  ctl db show photos")]
     Show {
@@ -163,6 +163,7 @@ pub enum DbCommand {
     )]
     Create {
         /// Database name: 1 to 63 characters from a-z, 0-9 and -
+        #[arg(value_name = "DATABASE")]
         name: String,
         /// Database engine: embedded or postgres
         #[arg(long, value_name = "ENGINE")]
@@ -268,6 +269,7 @@ pub enum DbCommand {
     )]
     Rm {
         /// Database name
+        #[arg(value_name = "DATABASE")]
         name: String,
         /// Skip the final backup
         #[arg(long)]

@@ -24,6 +24,9 @@ pub struct DeployArguments {
     /// The app's directory, or a manifest in it to use instead of rung.toml
     #[arg(default_value = ".")]
     pub folder: PathBuf,
+    /// Refuse to deploy any other app than this one; --as deploys under another name
+    #[arg(short, long)]
+    pub app: Option<String>,
     /// Set the NAME=VALUE lines of this file, or of standard input with -, together with the new
     /// release; the file is never packed. In a Compose project, it replaces .env
     #[arg(long, value_name = "FILE")]

@@ -33,7 +33,7 @@ pub struct HistoryArguments {
     #[arg(value_name = "METRIC", value_delimiter = ',')]
     pub metrics: Vec<String>,
     /// Show only this app or database
-    #[arg(long)]
+    #[arg(short, long)]
     pub app: Option<String>,
     /// Show only this node
     #[arg(long, value_name = "NODE")]

@@ -17,7 +17,7 @@ pub struct InitArguments {
     #[arg(default_value = ".")]
     pub folder: PathBuf,
     /// App name [default: the directory's name]
-    #[arg(long)]
+    #[arg(short = 'a', long, visible_alias = "app")]
     pub name: Option<String>,
     /// The app's domain [default: NAME.test]
     #[arg(long)]

@@ -1,10 +1,11 @@
-//! The arguments of `ctl logs`.
+//! The arguments of `ctl logs` and `ctl events`.
 
 use std::fmt;
 use std::time::Duration;
 
 use clap::Args;
 
+use super::AppFilter;
 use crate::render::time::parse_time;
 
 #[derive(Args, Clone, Debug)]
@@ -53,6 +54,27 @@ pub struct LogsArguments {
     /// An app, APP/SERVICE, or control, dns, lb, cdn, web, db, queue, worker, cache or files
     #[arg(value_name = "APP|ROLE")]
     pub target: String,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  ctl events -a photos --since 10m\n  ctl events -w --json")]
+pub struct EventsArguments {
+    /// Stream new events
+    #[arg(short, long)]
+    pub watch: bool,
+    /// Start: a duration before now, such as 10m, a time such as 2026-11-29T12:00:00Z, or a number
+    /// for the events after that index of the control log
+    #[arg(long, value_name = "TIME|N")]
+    #[arg(value_parser = |it: &str| it.parse().map(Since::Index).or(LogTime::parse(it).map(Since::Time)))]
+    pub since: Option<Since>,
+    #[command(flatten)]
+    pub filter: AppFilter,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Since {
+    Index(u64),
+    Time(LogTime),
 }
 
 /// A bound of the time range. It is displayed as the API expects it.

@@ -59,7 +59,7 @@ pub enum NodeCommand {
 
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
-    /// Pin a role to a node; automatic placement never removes it
+    /// Pin a role to a node; automatic placement never removes it, and `ctl status` marks it with *
     #[command(after_help = "Example:\n  ctl role add n3 web")]
     Add {
         /// Node name
@@ -70,7 +70,7 @@ pub enum RoleCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Remove a role from a node
+    /// Remove a role from a node, and prevent its reassignment there
     #[command(after_help = "Example:\n  ctl role rm n3 web")]
     Rm {
         /// Node name

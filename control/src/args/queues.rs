@@ -6,7 +6,7 @@ use clap::Subcommand;
 pub enum QueueCommand {
     /// List queues with their consumers and the number of waiting jobs
     #[command(after_help = "Examples:\n  ctl queue ls\n  ctl queue ls -o json")]
-    Ls,
+    Ls(super::AppFilter),
     /// Show a queue and where its jobs are stored
     #[command(after_help = "Example:\n  ctl queue show photos/thumbnails")]
     Show {

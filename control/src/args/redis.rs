@@ -6,8 +6,11 @@ use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub enum RedisCommand {
-    /// Show the keys, memory and replicas of each app's Redis
-    #[command(after_help = "Examples:\n  ctl redis show\n  ctl redis show shop -o json")]
+    /// List the keys, memory and replicas of each app's Redis
+    #[command(after_help = "Example:\n  ctl redis ls")]
+    Ls(super::AppFilter),
+    /// Show the keys, memory and replicas of an app's Redis
+    #[command(after_help = "Example:\n  ctl redis show shop -o json")]
     Show {
         /// App name; the default is all apps
         app: Option<String>,

@@ -54,7 +54,7 @@ pub enum CronCommand {
 pub enum OpCommand {
     /// List running and recent operations
     #[command(after_help = "Examples:\n  ctl op ls\n  ctl op ls -o wide")]
-    Ls,
+    Ls(super::AppFilter),
     /// Show an operation and its steps
     #[command(after_help = "Example:\n  ctl op show 12")]
     Show {

@@ -1,5 +1,8 @@
 //! The command line as a whole.
 
+mod naming;
+mod reference;
+
 use clap::CommandFactory;
 
 use super::*;
@@ -13,7 +16,8 @@ fn each(command: &clap::Command, visit: &mut impl FnMut(&clap::Command)) {
 
 #[test]
 fn the_command_line_is_consistent() {
-    Arguments::command().debug_assert();
+    app_option::tree(None).debug_assert();
+    app_option::tree(Some("shop")).debug_assert();
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub struct TopArguments {
     #[arg(long, conflicts_with_all = ["tree", "routes"])]
     pub stores: bool,
     /// Count only the requests to this app
-    #[arg(long, requires = "routes")]
+    #[arg(short, long, requires = "routes")]
     pub app: Option<String>,
     /// Count requests since this time, or for this duration [default: 5m]
     #[arg(long, requires = "routes", value_name = "TIME", value_parser = LogTime::parse)]

@@ -9,7 +9,7 @@ use crate::deletion::Countdown;
 pub enum VolumeCommand {
     /// List the volumes with their states, sizes and nodes
     #[command(after_help = "Examples:\n  ctl volume ls")]
-    Ls,
+    Ls(super::AppFilter),
     /// Show an app's volume and its directories
     #[command(after_help = "Examples:\n  ctl volume show diary")]
     Show {

@@ -9,6 +9,7 @@ use rung_api::{
 };
 use rung_proto::{Code, Failure};
 
+use crate::args::AppFilter;
 use crate::args::alerts::{AddReceiver, AlertCommand, Matcher, SetRule, WebhookKind};
 use crate::client::Client;
 use crate::files::read_text;
@@ -20,7 +21,7 @@ const PATH: &str = "/api/v1/roles/control/alerts";
 
 pub async fn run(screen: &Screen, client: &Client, command: AlertCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
-        AlertCommand::Ls { all } => return list(screen, client, all).await,
+        AlertCommand::Ls { all, filter } => return list(screen, client, all, &filter).await,
         AlertCommand::Test { name } => return test(screen, client, name.as_deref()).await,
         AlertCommand::Add(arguments) => {
             let endpoint = endpoint(&arguments)?;
@@ -47,8 +48,16 @@ pub async fn run(screen: &Screen, client: &Client, command: AlertCommand) -> Res
     mutation::run_single_write(screen, client, Change::Alert { change }, &options, Vec::new()).await
 }
 
-async fn list(screen: &Screen, client: &Client, all: bool) -> Result<Exit, Trouble> {
-    let listed: Alerts = client.get(PATH).await?;
+async fn list(
+    screen: &Screen,
+    client: &Client,
+    all: bool,
+    filter: &AppFilter,
+) -> Result<Exit, Trouble> {
+    let mut listed: Alerts = client.get(PATH).await?;
+    listed
+        .alerts
+        .retain(|it| filter.is_named_in(it.alert.app.as_ref().unwrap_or(&it.alert.subject)));
     screen.show(
         &listed,
         |listed| {

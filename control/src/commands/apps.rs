@@ -135,8 +135,9 @@ async fn remove_with_data(
 
 pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Result<Exit, Trouble> {
     match command {
-        AppCommand::Ls => {
-            let status: Status = client.get("/api/v1/status").await?;
+        AppCommand::Ls(filter) => {
+            let mut status: Status = client.get("/api/v1/status").await?;
+            status.apps.retain(|app| filter.includes(&app.name));
             screen.show(
                 &status.apps,
                 |apps| apps.iter().map(|app| app.name.clone()).collect(),

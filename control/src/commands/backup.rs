@@ -30,7 +30,11 @@ pub async fn run(
     let (change, options) = match command {
         BackupCommand::Setup(args) => return setup::run(screen, client, args).await,
         BackupCommand::Restore(args) => return super::restore::run(screen, client, args).await,
-        BackupCommand::Status => return Ok(show(screen, &client.get(PATH).await?)),
+        BackupCommand::Status(filter) => {
+            let mut status: BackupStatus = client.get(PATH).await?;
+            status.apps.retain(|app| filter.includes(&app.name));
+            return Ok(show(screen, &status));
+        }
         BackupCommand::Now { timeout } => {
             let status = flush(screen, client, None, Instant::now() + timeout).await?;
             note_problems(screen, &status);

@@ -3,7 +3,7 @@
 use rung_api::{CacheEntry, CacheKey, CacheOverview, CacheTop, CacheUrl, CacheValue, Change};
 use rung_proto::{Code, Failure};
 
-use crate::args::CacheCommand;
+use crate::args::{AppFilter, CacheCommand};
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
@@ -20,33 +20,34 @@ pub async fn run(
     let path = |what: &str, app: &str, key: &str| {
         format!("{CACHE}/{what}/{}/{}", encode(app), encode(key))
     };
-    match command {
-        None => {
-            let overview: CacheOverview = client.get(CACHE).await?;
+    match command.unwrap_or(CacheCommand::Ls(AppFilter::default())) {
+        CacheCommand::Ls(filter) => {
+            let mut overview: CacheOverview = client.get(CACHE).await?;
+            overview.nodes.iter_mut().for_each(|it| it.apps.retain(|it| filter.includes(&it.app)));
             screen.show(
                 &overview,
                 |all| all.nodes.iter().map(|node| node.node.clone()).collect(),
                 |all| screen.table(&cache::nodes(all)),
             );
         }
-        Some(CacheCommand::Url { app }) => {
+        CacheCommand::Url { app } => {
             let url: CacheUrl = client.get(&format!("{CACHE}/urls/{}", encode(&app))).await?;
             screen.show(&url, |url| vec![url.url.clone()], |url| format!("{}\n", url.url));
         }
-        Some(CacheCommand::Get { app, key }) => {
+        CacheCommand::Get { app, key } => {
             let found: CacheValue = client.get(&path("keys", &app, &key)).await?;
             let Some(value) = &found.value else {
                 return Err(Failure::new(Code::NotFound, format!("there is no key {key}")).into());
             };
             if screen.is_json() { screen.json(&found) } else { screen.data(value) }
         }
-        Some(CacheCommand::Set { app, key, value, ttl }) => {
+        CacheCommand::Set { app, key, value, ttl } => {
             let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
             let entry = CacheEntry { value, ttl_ms };
             let () = client.long_change(&path("keys", &app, &key), &entry).await?;
             screen.note(&format!("{key} is set"));
         }
-        Some(CacheCommand::Locate { app, key }) => {
+        CacheCommand::Locate { app, key } => {
             let place: CacheKey = client.get(&path("places", &app, &key)).await?;
             let node = |place: &CacheKey| place.node.clone().unwrap_or_else(|| "none".to_owned());
             screen.show(
@@ -55,7 +56,7 @@ pub async fn run(
                 |place| format!("slot {} is on {}\n", place.slot, node(place)),
             );
         }
-        Some(CacheCommand::Top { app }) => {
+        CacheCommand::Top { app } => {
             let top: CacheTop = client.get(&format!("{CACHE}/top/{}", encode(&app))).await?;
             screen.show(
                 &top,
@@ -66,11 +67,11 @@ pub async fn run(
                 },
             );
         }
-        Some(CacheCommand::Limit { size, node, none: _, options }) => {
+        CacheCommand::Limit { size, node, none: _, options } => {
             let change = Change::LimitCaches { node, bytes: size };
             return mutation::run(screen, client, change, &options).await;
         }
-        Some(CacheCommand::Flush { app }) => {
+        CacheCommand::Flush { app } => {
             let path = format!("{CACHE}/flush/{}", encode(&app));
             let () = client.long_change(&path, &()).await?;
             screen.note(&format!("the cache of {app} is empty"));

@@ -29,8 +29,11 @@ use crate::wire::encode;
 
 pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result<Exit, Trouble> {
     match command {
-        DbCommand::Ls => {
-            let status: Status = client.get("/api/v1/status").await?;
+        DbCommand::Ls(filter) => {
+            let mut status: Status = client.get("/api/v1/status").await?;
+            status
+                .db
+                .retain(|shard| filter.includes(shard.database.rsplit('/').next().unwrap_or("")));
             screen.show(
                 &status.db,
                 |shards| names(shards),

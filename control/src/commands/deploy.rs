@@ -12,13 +12,14 @@ use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
 use rung_api::{Change, ReleaseSource};
-use rung_bundle::manifest::PlannedMount;
+use rung_bundle::manifest::{FILE_NAME, PlannedMount};
 use rung_bundle::{Build, Limits, Packed};
 use rung_proto::{Code, Digest, Failure};
 use tokio::sync::watch;
 
 use super::deploy_env::{self, SKIPPED_VARIABLES};
 use crate::args::DeployArguments;
+use crate::args::app_option::manifest_name;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
@@ -29,6 +30,20 @@ pub async fn run(
     client: impl FnOnce() -> Result<Client, Failure>,
     arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
+    if let Some(app) = &arguments.app {
+        let path = &arguments.folder;
+        let path = if path.is_file() { path.clone() } else { path.join(FILE_NAME) };
+        if arguments.variant.name.clone().or_else(|| manifest_name(&path)).as_ref() != Some(app) {
+            let failure = Failure::new(Code::Usage, format!("this would not deploy {app}"))
+                .because(format!(
+                    "the app's name is that of --as, or else that in {}",
+                    path.display()
+                ));
+            return Err(failure
+                .next(format!("to deploy it as a separate app, use --as {app}"))
+                .into());
+        }
+    }
     match compose::Deploy::read(&arguments)? {
         Some(project) if arguments.options.dry_run => project.show(screen, arguments.show_secrets),
         Some(project) => Box::pin(project.run(screen, &client()?, &arguments)).await,

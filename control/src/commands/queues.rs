@@ -18,8 +18,9 @@ const QUEUES: &str = "/api/v1/roles/queue";
 
 pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Result<Exit, Trouble> {
     match command {
-        QueueCommand::Ls => {
-            let list: QueueList = client.get(QUEUES).await?;
+        QueueCommand::Ls(filter) => {
+            let mut list: QueueList = client.get(QUEUES).await?;
+            list.queues.retain(|queue| filter.includes(&queue.app));
             screen.show(
                 &list,
                 |list| list.queues.iter().map(full_name).collect(),

@@ -5,7 +5,7 @@ mod copy;
 use rung_api::{RedisInfo, RedisUrl};
 use rung_proto::{Code, Failure};
 
-use crate::args::RedisCommand;
+use crate::args::{AppFilter, RedisCommand};
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::redis;
@@ -15,7 +15,7 @@ const REDIS: &str = "/api/v1/roles/redis";
 
 pub async fn run(screen: &Screen, client: &Client, command: RedisCommand) -> Result<Exit, Trouble> {
     match command {
-        RedisCommand::Show { app } => {
+        RedisCommand::Ls(AppFilter { app }) | RedisCommand::Show { app } => {
             let mut all: Vec<RedisInfo> = client.get(REDIS).await?;
             if let Some(app) = app {
                 all.retain(|info| info.app == app);

@@ -3,7 +3,7 @@
 use rung_api::{Change, StoreInfo};
 use rung_proto::{Code, Failure};
 
-use crate::args::VolumeCommand;
+use crate::args::{AppFilter, VolumeCommand};
 use crate::client::Client;
 use crate::deletion::Deletion;
 use crate::mutation;
@@ -28,9 +28,9 @@ pub async fn volume(
     client: &Client,
     command: VolumeCommand,
 ) -> Result<Exit, Trouble> {
-    let app = match command {
-        VolumeCommand::Ls => None,
-        VolumeCommand::Show { app } => Some(app),
+    let (app, filter) = match command {
+        VolumeCommand::Ls(filter) => (None, filter),
+        VolumeCommand::Show { app } => (Some(app.clone()), AppFilter { app: Some(app) }),
         VolumeCommand::Rm { app, accept_data_loss, countdown, options } => {
             let change = Change::RemoveVolume { app: app.clone(), accept_data_loss };
             countdown.before(screen, client, Deletion::Volume(&app), &change, &options).await?;
@@ -38,9 +38,7 @@ pub async fn volume(
         }
     };
     let mut all: Vec<StoreInfo> = client.get(STORES).await?;
-    all.retain(|it| {
-        it.name.starts_with("volume/") && app.as_ref().is_none_or(|app| *app == it.app)
-    });
+    all.retain(|it| it.name.starts_with("volume/") && filter.includes(&it.app));
     let table = screen.table(&table(&all));
     match (app, all.first()) {
         (None, _) => {

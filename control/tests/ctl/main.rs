@@ -10,5 +10,6 @@ mod fake;
 mod logs;
 mod looks;
 mod lost;
+mod naming;
 mod node_end;
 mod run;
