@@ -120,8 +120,7 @@ impl SharedTimer {
 
     /// Calls `action` with the timer and the current time.
     pub(crate) fn with<T>(&self, action: impl FnOnce(&mut ElectionTimer, Duration) -> T) -> T {
-        let mut timer = self.timer.lock();
-        action(&mut timer, self.started.elapsed())
+        action(&mut self.timer.lock(), self.started.elapsed())
     }
 }
 

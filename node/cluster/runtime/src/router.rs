@@ -180,8 +180,7 @@ impl ActorRouter {
 
     /// Other nodes no longer reach the actor; whether they did before.
     pub fn unroute(&self, role: Option<Role>, name: &str) -> bool {
-        let mut routes = self.routes.write();
-        routes.remove(&(role, name.to_owned())).is_some()
+        self.routes.write().remove(&(role, name.to_owned())).is_some()
     }
 
     /// The service that carries calls to actors.

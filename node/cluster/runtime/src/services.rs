@@ -65,8 +65,7 @@ impl ServiceTable {
 
     /// Takes a service away; whether there was one.
     pub fn unregister(&self, number: u16) -> bool {
-        let mut services = self.services.write();
-        services.remove(&number).is_some()
+        self.services.write().remove(&number).is_some()
     }
 
     /// The function that the mesh wants.
@@ -82,7 +81,6 @@ impl ServiceTable {
     }
 
     fn find(&self, number: u16) -> Option<ServiceHandler> {
-        let services = self.services.read();
-        services.get(&number).map(|(_, handler)| handler.clone())
+        self.services.read().get(&number).map(|(_, handler)| handler.clone())
     }
 }

@@ -98,8 +98,7 @@ pub struct Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.ticking.abort();
-        let mut loops = self.loops.lock();
-        loops.retain(|watched| !Arc::ptr_eq(&watched.beat, &self.beat));
+        self.loops.lock().retain(|watched| !Arc::ptr_eq(&watched.beat, &self.beat));
     }
 }
 

@@ -184,8 +184,7 @@ impl Wal {
 
     /// Injects a fault: no sync returns for this long.
     pub fn stall_syncs(&self, duration: Duration) {
-        let until = self.handle.shared.stalled_until.lock();
-        *until = Some(Instant::now() + duration);
+        *self.handle.shared.stalled_until.lock() = Some(Instant::now() + duration);
     }
 
     /// Holds the reason once the log is dead: then end the process.
@@ -208,8 +207,7 @@ impl Wal {
             self.flush();
         }
         // Nothing is written any more, so another process may have it.
-        let mut lock_file = shared.lock_file.lock();
-        *lock_file = None;
+        *shared.lock_file.lock() = None;
     }
 
     /// Writes the next batch of what is queued, if two are not already waiting

@@ -202,8 +202,7 @@ impl Shared {
 
     /// Uses the sessions. A panic cannot leave them half changed.
     pub fn with_sessions<T>(&self, use_them: impl FnOnce(&mut Sessions) -> T) -> T {
-        let mut sessions = self.sessions.lock();
-        use_them(&mut sessions)
+        use_them(&mut self.sessions.lock())
     }
 }
 

@@ -70,8 +70,7 @@ impl PortLease {
 
 impl Drop for PortLease {
     fn drop(&mut self) {
-        let mut ports = self.ports.lock();
-        ports.release(self.port, Instant::now());
+        self.ports.lock().release(self.port, Instant::now());
     }
 }
 

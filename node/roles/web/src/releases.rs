@@ -134,8 +134,7 @@ impl Releases {
     }
 
     fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<Use>> {
-        let mut busy = self.busy.lock();
-        Arc::clone(busy.entry(digest).or_default())
+        Arc::clone(self.busy.lock().entry(digest).or_default())
     }
 
     /// Removes the releases that are not in `keep` and were not requested since it was computed.

@@ -139,14 +139,12 @@ impl Gate {
     /// Has `end` called before each checkpoint, on its thread: it ends readings that
     /// are kept though nobody reads. [`Gate::is_newest`] is true of none any more then.
     pub fn on_checkpoint(&self, end: impl Fn() + Send + Sync + 'static) {
-        let mut called = self.0.checkpointing.lock();
-        called.push(Box::new(end));
+        self.0.checkpointing.lock().push(Box::new(end));
     }
 
     /// A checkpoint begins: readings that nobody needs end.
     pub(crate) fn end_kept(&self) {
-        let called = self.0.checkpointing.lock();
-        called.iter().for_each(|end| end());
+        self.0.checkpointing.lock().iter().for_each(|end| end());
     }
 
     /// The position that a reading would begin at now.

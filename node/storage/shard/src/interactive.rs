@@ -372,8 +372,7 @@ impl Handle {
     }
 
     fn why_ended(&self) -> ShardError {
-        let ended = self.ended.lock();
-        ended.clone().unwrap_or(ShardError::Lost)
+        self.ended.lock().clone().unwrap_or(ShardError::Lost)
     }
 
     /// Asks the writer's thread.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{SqlError, SqlState};
 
@@ -156,14 +156,9 @@ impl Table {
 }
 
 impl SessionLocks {
-    /// Taken before the table, where both are.
-    fn own(&self) -> MutexGuard<'_, Own> {
-        self.own.lock()
-    }
-
     /// An execution begins: what an earlier one took that was given up is given back.
     pub fn begin(&self) {
-        let mut own = self.own();
+        let mut own = self.own.lock();
         for (lock, times) in std::mem::take(&mut own.taken) {
             self.give_back(&mut own, lock, times);
         }
@@ -171,7 +166,7 @@ impl SessionLocks {
 
     /// The execution is done, and what it took is kept.
     pub fn keep(&self) {
-        self.own().taken.clear();
+        self.own.lock().taken.clear();
         self.stop_waiting();
     }
 
@@ -180,7 +175,7 @@ impl SessionLocks {
     /// # Errors
     /// 53200 when the session has too many.
     pub fn take(&self, lock: Lock) -> Result<bool, SqlError> {
-        let mut own = self.own();
+        let mut own = self.own.lock();
         if !own.held.contains_key(&lock) {
             if own.held.len() >= MOST {
                 let message = format!("a session can hold at most {MOST} advisory locks");
@@ -208,7 +203,7 @@ impl SessionLocks {
         if self.take(lock)? {
             return Ok(());
         }
-        let mut own = self.own();
+        let mut own = self.own.lock();
         let mut table = self.table.0.lock();
         let place = *own.place.get_or_insert_with(|| table.number());
         let Lock { key, mode, .. } = lock;
@@ -227,12 +222,12 @@ impl SessionLocks {
 
     /// Whether the last execution ended to wait for a lock.
     pub fn is_waiting(&self) -> bool {
-        self.own().place.is_some()
+        self.own.lock().place.is_some()
     }
 
     /// Ready when the lock that is waited for can be had.
     pub fn poll_free(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(place) = self.own().place else { return Poll::Ready(()) };
+        let Some(place) = self.own.lock().place else { return Poll::Ready(()) };
         let mut table = self.table.0.lock();
         let Some(waiting) = table.waiting.get(&place) else { return Poll::Ready(()) };
         if table.blockers(self.session, waiting.key, waiting.mode, place).is_empty() {
@@ -246,7 +241,7 @@ impl SessionLocks {
 
     /// Nobody waits any more, such as after a cancel request.
     pub fn stop_waiting(&self) {
-        let place = self.own().place.take();
+        let place = self.own.lock().place.take();
         if let Some(place) = place {
             self.table.0.lock().stop_waiting(place);
         }
@@ -254,7 +249,7 @@ impl SessionLocks {
 
     /// Frees a lock of the session's; false if it has none such.
     pub fn free(&self, lock: Lock) -> bool {
-        let mut own = self.own();
+        let mut own = self.own.lock();
         if let Some(times) = own.taken.get_mut(&lock) {
             *times = times.saturating_sub(1);
         }
@@ -282,7 +277,7 @@ impl SessionLocks {
     }
 
     fn free_all(&self, life: LockLife) {
-        let mut own = self.own();
+        let mut own = self.own.lock();
         let mut table = self.table.0.lock();
         own.taken.retain(|lock, _| lock.life != life);
         for (lock, _) in own.held.extract_if(|lock, _| lock.life == life) {
@@ -292,7 +287,7 @@ impl SessionLocks {
 
     /// How long the locks live that it has.
     pub fn held(&self) -> Option<LockLife> {
-        self.own().held.keys().map(|lock| lock.life).max()
+        self.own.lock().held.keys().map(|lock| lock.life).max()
     }
 }
 

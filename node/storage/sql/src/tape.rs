@@ -48,8 +48,7 @@ pub(crate) struct Running(Recorder);
 
 impl Recorder {
     fn change(&self, to: Mode) -> Mode {
-        let mut mode = self.0.lock();
-        std::mem::replace(&mut mode, to)
+        std::mem::replace(&mut self.0.lock(), to)
     }
 
     pub fn record(&self) -> Running {

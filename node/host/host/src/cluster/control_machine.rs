@@ -57,8 +57,7 @@ impl Published {
 
     /// The newest state, and on a voter the secrets as of the same entry.
     pub fn with_secrets(&self) -> (Arc<State>, Secrets) {
-        let secrets = self.secrets.read();
-        (self.current(), secrets.clone())
+        (self.current(), self.secrets.read().clone())
     }
 }
 

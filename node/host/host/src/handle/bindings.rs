@@ -81,8 +81,7 @@ impl Bindings {
         role: Role,
         variables: impl Fn(Process<'_>) -> Vec<(&'static str, String)> + Send + Sync + 'static,
     ) {
-        let mut providers = self.providers.write();
-        providers.insert(role, Box::new(variables));
+        self.providers.write().insert(role, Box::new(variables));
     }
 }
 

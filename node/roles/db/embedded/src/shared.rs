@@ -76,8 +76,7 @@ impl Catalogs {
     }
 
     pub fn keep(&self, database: &str, catalog: &Arc<Catalog>) {
-        let mut known = self.0.lock();
-        known.insert(database.to_owned(), Arc::clone(catalog));
+        self.0.lock().insert(database.to_owned(), Arc::clone(catalog));
     }
 
     pub fn forget(&self, database: &str) {

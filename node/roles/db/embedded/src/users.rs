@@ -16,8 +16,7 @@ pub struct User {
 impl User {
     /// What this user has seen of a database.
     pub fn mark(&self, database: &str) -> Arc<Mark> {
-        let mut marks = self.marks.lock();
-        marks.entry(database.to_owned()).or_default().clone()
+        self.marks.lock().entry(database.to_owned()).or_default().clone()
     }
 
     /// What this user has seen of a database's other shards than the first.

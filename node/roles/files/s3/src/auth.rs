@@ -27,8 +27,7 @@ pub struct KeyCache(RwLock<Vec<Arc<SigningKey>>>);
 
 impl KeyCache {
     fn find(&self, scope: &str, matches: impl Fn(&SigningKey) -> bool) -> Option<Arc<SigningKey>> {
-        let keys = self.0.read();
-        keys.iter().rfind(|key| key.scope() == scope && matches(key)).cloned()
+        self.0.read().iter().rfind(|key| key.scope() == scope && matches(key)).cloned()
     }
 
     fn insert(&self, key: Arc<SigningKey>) {

@@ -39,8 +39,7 @@ impl Instances {
     }
 
     pub fn all(&self) -> BTreeMap<InstanceId, usize> {
-        let all = self.0.lock();
-        all.iter().map(|(id, instance)| (*id, *instance.jobs.borrow())).collect()
+        self.0.lock().iter().map(|(id, instance)| (*id, *instance.jobs.borrow())).collect()
     }
 
     /// The hands of a new connection.

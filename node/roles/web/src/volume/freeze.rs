@@ -33,8 +33,7 @@ pub(crate) struct Barriers(Mutex<BTreeMap<String, Arc<RwLock<Mounters>>>>);
 
 impl Barriers {
     pub fn of(&self, app: &str) -> Arc<RwLock<Mounters>> {
-        let mut apps = self.0.lock();
-        Arc::clone(apps.entry(app.to_owned()).or_default())
+        Arc::clone(self.0.lock().entry(app.to_owned()).or_default())
     }
 }
 

@@ -32,8 +32,7 @@ pub(super) fn supply(dir: &Path, power: &Arc<Power>) {
 }
 
 fn power_of(path: &Path) -> Option<Arc<Power>> {
-    let supplies = SUPPLIES.lock();
-    supplies.get(path.parent()?)?.upgrade()
+    SUPPLIES.lock().get(path.parent()?)?.upgrade()
 }
 
 /// An open file as SQLite knows it. SQLite allocates it, zeroed or not.

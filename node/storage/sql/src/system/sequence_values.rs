@@ -56,7 +56,6 @@ impl SequenceValues {
 
     /// Discards the generations of rolled-back changes, before their versions are used again.
     pub(crate) fn discard_after(&self, version: u64) {
-        let mut sequences = self.0.lock();
-        sequences.values_mut().for_each(|it| it.retain(|since, _| *since <= version));
+        self.0.lock().values_mut().for_each(|it| it.retain(|since, _| *since <= version));
     }
 }

@@ -21,11 +21,9 @@ static MADE: Mutex<BTreeSet<(Mistake, PathBuf)>> = Mutex::new(BTreeSet::new());
 
 /// From now on this copy makes that mistake.
 pub fn mistake(home: &Home, mistake: Mistake) {
-    let mut made = MADE.lock();
-    made.insert((mistake, home.path().to_owned()));
+    MADE.lock().insert((mistake, home.path().to_owned()));
 }
 
 pub(crate) fn makes(home: &Home, mistake: Mistake) -> bool {
-    let made = MADE.lock();
-    made.contains(&(mistake, home.path().to_owned()))
+    MADE.lock().contains(&(mistake, home.path().to_owned()))
 }

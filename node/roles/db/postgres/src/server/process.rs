@@ -110,8 +110,7 @@ impl Tail {
     }
 
     pub fn text(&self) -> String {
-        let lines = self.0.lock();
-        lines.iter().map(String::as_str).collect::<Vec<_>>().join("; ")
+        self.0.lock().iter().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
 }
 

@@ -85,8 +85,7 @@ impl Relay {
             None | Some(Tie::Transaction) => Some(LAST_CHANCE),
             Some(_) => Some(Duration::ZERO),
         };
-        let mut guard = self.activity_guard.lock();
-        self.activity.update(&mut guard, grace);
+        self.activity.update(&mut self.activity_guard.lock(), grace);
     }
 
     pub fn memory(&self) -> MutexGuard<'_, Memory> {

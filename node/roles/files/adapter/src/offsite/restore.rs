@@ -70,10 +70,8 @@ impl Point {
             current = Page { has_more: listing.next.is_some(), objects: listing.objects };
         }
         let snapshot = Arc::clone(&self.snapshot);
-        let objects = blocking(move || {
-            let snapshot = snapshot.lock();
-            snapshot.objects(&after, MAX_PAGE).map_err(bucket_failure)
-        });
+        let objects =
+            blocking(move || snapshot.lock().objects(&after, MAX_PAGE).map_err(bucket_failure));
         let objects = objects.await?;
         let backup = Page { has_more: !objects.is_empty(), objects };
         Ok(diff::compare(backup, &current, |stored| &stored.object))
