@@ -71,6 +71,7 @@ struct Waiting {
 pub struct SessionLocks {
     table: AdvisoryLocks,
     session: u64,
+    /// Locked before the table, where both are.
     own: Mutex<Own>,
 }
 

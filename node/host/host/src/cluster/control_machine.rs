@@ -57,7 +57,8 @@ impl Published {
 
     /// The newest state, and on a voter the secrets as of the same entry.
     pub fn with_secrets(&self) -> (Arc<State>, Secrets) {
-        (self.current(), self.secrets.read().clone())
+        let secrets = self.secrets.read();
+        (self.current(), secrets.clone())
     }
 }
 
