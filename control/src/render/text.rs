@@ -61,13 +61,13 @@ pub fn failure(failure: &Failure, color: bool) -> String {
     out
 }
 
-/// A number of bytes in powers of 1000, for example `31 MB`.
+/// A number of bytes in powers of 1024, as in manifests: for example `31 MB`.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     let mut value = count as f64;
     let mut unit = 0;
     while value >= 999.5 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
+        value /= 1024.0;
         unit += 1;
     }
     let digits = usize::from(unit > 0 && value < 9.95);
@@ -158,13 +158,20 @@ mod tests {
 
     #[test]
     fn bytes_have_two_or_three_digits() {
-        let cases = [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (9960, "10 kB")];
+        let cases = [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (10_200, "10 kB")];
         for (count, text) in cases {
             assert_eq!(bytes(count), text);
         }
-        assert_eq!(bytes(999_999), "1.0 MB");
-        assert_eq!(bytes(31_400_000), "31 MB");
-        assert_eq!(bytes(u64::MAX), "18447 PB");
+        assert_eq!(bytes(1_048_575), "1.0 MB");
+        assert_eq!(bytes(31_400_000), "30 MB");
+        assert_eq!(bytes(u64::MAX), "16384 PB");
+    }
+
+    #[test]
+    fn a_limit_is_shown_as_it_was_specified() {
+        for (specified, shown) in [("512KB", "512 kB"), ("256MB", "256 MB"), ("64GB", "64 GB")] {
+            assert_eq!(bytes(rung_bundle::parse_size(specified).unwrap()), shown);
+        }
     }
 
     #[test]

@@ -77,12 +77,12 @@ async fn names_are_one_a_line() {
 async fn tables_look_like_this() {
     let world = World::new().await;
     let top = world.ctl(&["top"]).await.out;
-    assert!(top.ends_with("31 MB\n\n1 actor restarted; see `ctl top --tree`\n"), "{top}");
+    assert!(top.ends_with("30 MB\n\n1 actor restarted; see `ctl top --tree`\n"), "{top}");
     assert_eq!(
         world.ctl(&["top", "--tree"]).await.out,
         "\
 NODE  CPU  CORES  MEMORY            DISK FREE  RECEIVED  SENT   RUNGD
-n1    25%  4      2.0 GB of 8.0 GB  40 GB      1.2 MB    98 kB  31 MB
+n1    25%  4      1.9 GB of 7.5 GB  37 GB      1.1 MB    96 kB  30 MB
 
 NODE  ACTOR      ROLE  WAITING  CAPACITY  HANDLED  RESTARTS
 n1    placement  -     3        256       12345    1

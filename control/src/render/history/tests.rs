@@ -102,5 +102,5 @@ fn values_have_three_significant_digits_and_their_unit() {
         (-1.5, "number"),
     ];
     let shown = shown.map(|(number, unit)| value(Some(number), unit));
-    assert_eq!(shown, ["1235/s", "100", "0.017/s", "4.25 ms", "2.5 s", "31 MB", "-1.5"]);
+    assert_eq!(shown, ["1235/s", "100", "0.017/s", "4.25 ms", "2.5 s", "30 MB", "-1.5"]);
 }

@@ -131,7 +131,7 @@ error: photos 5 is bad
 
 #[test]
 fn top_and_an_apps_page_show_the_usage_of_instances() {
-    let usage = Some(Usage { memory_bytes: 64_000_000, millicpus: 1250, processes: 7 });
+    let usage = Some(Usage { memory_bytes: 64 << 20, millicpus: 1250, processes: 7 });
     let table = "\n\
 INSTANCE  APP     NODE  MEMORY  CPU   PROCESSES
 11        photos  n1    64 MB   1.25  7

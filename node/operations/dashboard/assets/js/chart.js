@@ -63,8 +63,9 @@ class Chart extends HTMLElement {
     const { lines, showsIncidents } = this.#model;
     const { unit } = lines[0];
     const axis = { stroke: color("muted"), font: FONT, ticks: { show: false } };
-    const isWhole = unit === "count";
     const wholeSteps = [1, 10, 100, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8].flatMap((it) => [it, 2 * it, 5 * it]);
+    const byteSteps = Array.from({ length: 50 }, (_, power) => 2 ** power);
+    const incrs = { count: wholeSteps, bytes: byteSteps, bytes_per_second: byteSteps }[unit];
     const values = (_, ticks) => ticks.map((tick) => (tick ? (format.byUnit[unit] ?? format.number)(tick) : "0"));
     return {
       ...this.#size(),
@@ -78,7 +79,7 @@ class Chart extends HTMLElement {
       },
       axes: [
         { ...axis, size: 26, space: 64, grid: { show: false }, values: timeLabels },
-        { ...axis, size: 58, space: 26, grid: { stroke: color("line"), width: 1 }, values, ...(isWhole && { incrs: wholeSteps }) },
+        { ...axis, size: 58, space: 26, grid: { stroke: color("line"), width: 1 }, values, ...(incrs && { incrs }) },
       ],
       series: [{}, ...lines.map((line, index) => ({
         stroke: color(colorName(line, index)),

@@ -4,15 +4,15 @@ const MISSING = "–";
 const orMissing = (format) => (value) => (value == null ? MISSING : format(value));
 const significant = (value) => String(Number(value.toPrecision(Math.abs(value) < 1 ? 2 : 3)));
 
-function scaled(value, units) {
+function scaled(value, units, base = 1000) {
   let unit = 0;
-  for (; Math.abs(value) >= 999.5 && unit < units.length - 1; unit++) value /= 1000;
+  for (; Math.abs(value) >= 999.5 && unit < units.length - 1; unit++) value /= base;
   return significant(value) + units[unit];
 }
 
 export const number = orMissing((value) => scaled(value, ["", "k", "M", "G", "T"]));
 export const count = orMissing((value) => value.toLocaleString("en"));
-export const bytes = orMissing((value) => scaled(value, [" B", " kB", " MB", " GB", " TB"]));
+export const bytes = orMissing((value) => scaled(value, [" B", " kB", " MB", " GB", " TB"], 1024));
 export const rate = orMissing((value) => `${number(value)}/s`);
 export const percent = orMissing((value) => {
   if (value > 0 && value < 0.001) return "<0.1%";

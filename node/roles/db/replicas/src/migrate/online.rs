@@ -270,7 +270,7 @@ impl Write for Meter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.reported.elapsed() > PROGRESS_INTERVAL {
             self.reported = Instant::now();
-            self.shared.report(format!("{} {} MB", self.label, self.bytes / 1_000_000));
+            self.shared.report(format!("{} {} MB", self.label, self.bytes >> 20));
         }
         self.pipe.write(bytes).inspect(|count| self.bytes += count)
     }
