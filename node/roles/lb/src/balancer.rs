@@ -17,13 +17,13 @@ use rung_transport::Mesh;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_rustls::TlsAcceptor;
 
-use crate::access_log;
+use crate::accept::worker::{self, Command, Door, Doors};
+use crate::config::access_log;
+use crate::config::table::RoutingTable;
 use crate::config::{AccessLog, LbConfig, LbError};
-use crate::metrics::LbMetrics;
-use crate::shared::{Shared, Worker};
-use crate::table::RoutingTable;
-use crate::tls::{Certificate, Certificates, server_config};
-use crate::worker::{self, Command, Door, Doors};
+use crate::state::metrics::LbMetrics;
+use crate::state::shared::{Shared, Worker};
+use crate::state::tls::{Certificate, Certificates, server_config};
 
 /// How often a stop looks whether the last request is done.
 const DRAIN_LOOK: Duration = Duration::from_millis(10);

@@ -1,18 +1,25 @@
 //! The client's side of an exchange, HTTP/1 or HTTP/2.
 
+pub(crate) mod delivery;
+pub(crate) mod http1_client;
+pub(crate) mod http2_client;
+pub(crate) mod linger;
+pub(crate) mod request_body;
+pub(crate) mod spool;
+
 use std::task::{Context, Poll};
 
 use http::HeaderMap;
 
-use crate::body::BadBody;
-use crate::fields::{classify, list_elements};
-use crate::http1_client::Http1Client;
-use crate::http2_client::Http2Client;
-use crate::request_body::RequestBody;
-use crate::request_head::RequestHead;
-use crate::request_id::RequestId;
-use crate::response_head::ResponseHead;
-use crate::rewrite::response_field_goes_on;
+use crate::client::http1_client::Http1Client;
+use crate::client::http2_client::Http2Client;
+use crate::client::request_body::RequestBody;
+use crate::protocol::body::BadBody;
+use crate::protocol::fields::{classify, list_elements};
+use crate::protocol::request_head::RequestHead;
+use crate::protocol::request_id::RequestId;
+use crate::protocol::response_head::ResponseHead;
+use crate::protocol::rewrite::response_field_goes_on;
 
 /// What went wrong on the client's side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

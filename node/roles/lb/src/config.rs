@@ -1,5 +1,11 @@
 //! What a balancer is started with.
 
+pub(crate) mod access_log;
+pub(crate) mod cache;
+pub(crate) mod networks;
+pub(crate) mod table;
+pub(crate) mod tracer;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -9,11 +15,12 @@ use std::time::Duration;
 use rung_budget::Budget;
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
-use crate::access_log::SharedLog;
-use crate::cache::Cache;
-use crate::head::HeadLimits;
-use crate::networks::Networks;
-use crate::table::RateLimit;
+use crate::config::access_log::SharedLog;
+use crate::config::cache::Cache;
+use crate::config::networks::Networks;
+use crate::config::table::RateLimit;
+use crate::config::tracer::Tracer;
+use crate::protocol::head::HeadLimits;
 
 /// Where a balancer listens and how much it takes.
 #[derive(Clone, Debug)]
@@ -43,7 +50,7 @@ pub struct LbConfig {
     pub health: HealthConfig,
     pub access_log: AccessLog,
     /// Without it, `traceparent` is forwarded unchanged and never generated.
-    pub tracer: Option<Arc<dyn crate::Tracer>>,
+    pub tracer: Option<Arc<dyn Tracer>>,
     /// Where bodies wait that have no room in memory, in files without a name. Without it
     /// they are not read ahead of slow clients further than memory allows.
     pub buffer_directory: Option<PathBuf>,
