@@ -318,7 +318,7 @@ impl Shared {
 
     fn wake(&self) {
         match self.config.driver {
-            Driver::Threads => self.work.notify_one(),
+            Driver::Threads => _ = self.work.notify_one(),
             Driver::Task { .. } => self.task.notify_one(),
             Driver::Manual => {}
         }

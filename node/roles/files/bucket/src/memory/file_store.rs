@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use md5::{Digest, Md5};
 
-use super::{MemoryBucket, State, Stored, hex, now_ms};
+use super::{MemoryBucket, Stored, hex, now_ms};
 use crate::{
     Body, Bucket, BucketError, FileId, FileStore, FileWrite, LockChange, Opened, Outcome, Staged,
 };
