@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests and benchmarks await their own tasks")]
 
 mod attach;
+mod decisions;
 mod fake;
 mod fake_remote;
 mod local;
