@@ -13,9 +13,6 @@ ROOT = Path(__file__).resolve().parent.parent
 # From the bottom up. Each is a folder in node/; programs and tests are above all of them.
 LAYERS = ["base", "cluster", "host", "operations", "storage", "roles"]
 EXCEPTIONS = {
-    # [redis] runs the cache's engine on a replicated log.
-    ("node/roles/redis", "node/roles/cache"),
-    ("node/roles/redis", "node/roles/cache/resp"),
     # The edge joins these two, so that neither depends on the other.
     ("node/roles/edge", "node/roles/cdn"),
     ("node/roles/edge", "node/roles/lb"),
@@ -51,6 +48,15 @@ DATABASE_CRATES = {
 HOST_LAYERS = {
     "host": ["machine", "cluster", "leader", "handle"],
     "assembly": ["node", "inspect", "admin", "run"],
+}
+KEYSPACE = "node/storage/keyspace"
+# The same for the key space and the cache's server.
+KEYSPACE_LAYERS = {
+    f"{KEYSPACE}/resp": ["protocol", "rdb", "commands", "state", "session", "connection", "fuzzing"],
+    "node/roles/cache": [
+        *["directory", "peers", "mux", "socket", "app", "handover", "subscribers"],
+        *["session", "connection", "memcached", "server"],
+    ],
 }
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
@@ -264,6 +270,20 @@ class Host(unittest.TestCase):
     def test_only_rungd_uses_the_assembly(self):
         pairs = [*dependencies(of_tests=False), *dependencies(of_tests=True)]
         self.assertEqual({crate for crate, used in pairs if used == "node/host/assembly"}, {"node"})
+
+
+class Keyspace(unittest.TestCase):
+    def test_it_depends_on_neither_the_mesh_nor_a_log(self):
+        used = {used for crate, used in dependencies(of_tests=False) if crate.startswith(KEYSPACE)}
+        self.assertEqual({crate for crate in used if not crate.startswith("node/base/")}, {KEYSPACE})
+
+    def test_every_module_is_in_a_layer_and_imports_and_calls_point_down(self):
+        for crate, layers in KEYSPACE_LAYERS.items():
+            with self.subTest(crate):
+                modules = tuple(crate_modules(ROOT / crate / "src"))
+                self.assertEqual({module[0] for module, _ in modules}, set(layers))
+                imports = [it for pair in modules for it in upward_imports(*pair, layers)]
+                self.assertEqual(imports + list(upward_calls(modules, layers)), [])
 
 
 class Database(unittest.TestCase):

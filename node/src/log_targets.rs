@@ -12,7 +12,7 @@ pub const ROLES: &[LogTargets] = &[
     (Role::Db, &["rung_postgres", "rung_postgres_proxy", "rung_postgres_replicas"]),
     (Role::Db, &["rung_storage", "rung_shard", "rung_pages"]),
     (Role::Queue, &["rung_queue", "rung_amqp"]),
-    (Role::Cache, &["rung_cache", "rung_resp"]),
+    (Role::Cache, &["rung_cache", "rung_cache_server"]),
     (Role::Redis, &["rung_redis"]),
     (Role::Files, &["rung_files", "rung_bucket", "rung_s3", "rung_fuse"]),
     (Role::Web, &["rung_web", "rung_isolation", "rung_php"]),

@@ -426,7 +426,7 @@ def node_messages():
 
 def cache_commands() -> Iterator[bytes]:
     """The commands of the comparison with Redis, a few at a time, on keys that exist."""
-    with open(os.path.join(HERE, "../../node/roles/cache/resp/tests/resp/templates.rs")) as file:
+    with open(os.path.join(HERE, "../../node/roles/cache/tests/resp/templates.rs")) as file:
         templates = [line for part in file.read().split('r#"')[1:] for line in part.split('"#')[0].strip().splitlines()]
     words = {"$v": "10", "$m": "a", "$n": "1", "$e": "9", "$f": "1.5", "$b": "(0", "$x": "[a",
              "$": "$", "$i": "1", "$I": "*", "$j": "-", "$d": "13", "$k": "99", "$u": "km", "$S": "s*"}

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use crate::table::{self, COMMANDS};
 use fixture::Fixture;
+use rung_resp::subcommands;
+use rung_resp::table::COMMANDS;
 
 /// The directory for the results. It is set in the process that Callgrind runs.
 const OUTPUT: &str = "RUNG_COMPLEXITY_OUTPUT";
@@ -30,7 +31,7 @@ fn every_command_and_subcommand_is_in_a_script() {
     let mut missing = BTreeSet::new();
     for spec in COMMANDS {
         missing.insert(format!("{} ", spec.name));
-        missing.extend(table::parts(spec).map(|part| format!("{} {part} ", spec.name)));
+        missing.extend(subcommands::parts(spec.name).map(|part| format!("{} {part} ", spec.name)));
     }
     for command in SCRIPTS.iter().flat_map(|(script, ..)| commands(script)) {
         let command = command.to_lowercase() + " ";

@@ -1,29 +1,28 @@
 //! One connection, of a client or of another node for one: reads requests, sends replies and
 //! messages.
 
+mod links;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use rung_net::Stream;
-use tokio::sync::oneshot::error::RecvError;
-use tokio::sync::{mpsc, watch};
+use rung_net::{Counted, Stream};
+use rung_resp::{Partition, Step, Waiting, frames};
+use tokio::io::DuplexStream;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::channels::Message;
+use self::links::{KEEPALIVE, Links};
+use crate::app::{App, Shared};
 use crate::directory::{Directories, Directory};
-use crate::links::{KEEPALIVE, Links};
-use crate::server::Shared;
-use crate::session::{Input, Session, Step, TRY_AGAIN, Waiting};
+use crate::peers::{CODE_REFUSED, Header};
+use crate::session::{Delay, Session, TRY_AGAIN};
 use crate::socket::Socket;
-use crate::{frames, login, subscribers};
+use crate::subscribers;
 
-/// Bytes that are read at once at least, and at most when a client sends much.
-const READ: usize = 4 * 1024;
-const READ_MUCH: usize = 64 * 1024;
-/// Replies longer than that are no reason to keep as much memory.
-const KEPT: usize = 64 * 1024;
+/// How much of an operator's command is on its way at a time.
+const PIPE: usize = 64 * 1024;
 /// How long a command waits for a node that has its keys.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// How soon such a command is tried again at the latest.
@@ -31,25 +30,42 @@ const RETRY: Duration = Duration::from_millis(25);
 /// How often another node is informed that its command still waits for keys.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves a client until it goes.
-pub fn serve(shared: Arc<Shared>, session: Session, stream: Stream) -> impl Future<Output = ()> {
-    serve_socket(shared, session, Socket::Stream(stream))
+/// A session for an app whose client has shown who it is, on this thread.
+pub fn pipe(shared: &Arc<Shared>, app: Arc<App>) -> DuplexStream {
+    let (mine, theirs) = tokio::io::duplex(PIPE);
+    let session = new_session(shared, "ctl".to_owned(), Some(app));
+    tokio::spawn(serve(Arc::clone(shared), session, Socket::Stream(Stream::Pipe(theirs))));
+    mine
 }
 
-pub async fn serve_socket(shared: Arc<Shared>, mut session: Session, stream: Socket) {
-    let links = Links::new(Arc::clone(&shared));
+/// Runs the session of another node's client.
+pub async fn serve_peer(shared: Arc<Shared>, header: Header, socket: Socket) {
+    let Some(app) = shared.await_app(&header.app).await else {
+        return socket.close(CODE_REFUSED).await;
+    };
+    let _counted = Counted::new(&shared.peer_sessions);
+    let mut session = new_session(&shared, String::new(), Some(app));
+    session.act_for(&header);
+    serve(shared, session, socket).await;
+}
+
+pub fn new_session(shared: &Shared, address: String, app: Option<Arc<App>>) -> Session {
+    let directory = Arc::clone(&shared.directories.borrow().near);
+    Session::new(shared.next_client(), address, directory, app)
+}
+
+/// Serves a client until it goes.
+pub async fn serve(shared: Arc<Shared>, mut session: Session, socket: Socket) {
     let mut connection = Connection {
         directories: shared.directories.subscribe(),
+        client: rung_resp::Connection::new(socket, shared.limits.login, shared.limits.slow_client),
+        links: Links::new(Arc::clone(&shared)),
         shared,
-        stream,
-        links,
-        input: Input::default(),
-        read: 0,
         unsettled: None,
         last_keepalive: Instant::now(),
     };
     // Whatever ends a connection ends it alone.
-    let mut killed = session.on_kill();
+    let mut killed = session.local.on_kill();
     let result = tokio::select! {
         biased;
         Some(()) = killed.recv() => Ok(()),
@@ -58,16 +74,13 @@ pub async fn serve_socket(shared: Arc<Shared>, mut session: Session, stream: Soc
     if let Err(error) = result {
         tracing::debug!(role = "cache", %error, "a connection was closed");
     }
-    connection.stream.close(0).await;
+    connection.client.stream.close(0).await;
 }
 
 struct Connection {
     shared: Arc<Shared>,
-    stream: Socket,
+    client: rung_resp::Connection<Socket>,
     links: Links,
-    input: Input,
-    /// Bytes that came last time.
-    read: usize,
     directories: watch::Receiver<Directories>,
     /// Until when a command waits for a node that has its keys, unless the directory changes.
     unsettled: Option<(Arc<Directory>, Instant)>,
@@ -85,13 +98,13 @@ enum Settled {
 impl Connection {
     async fn run(&mut self, session: &mut Session) -> io::Result<()> {
         loop {
-            let mut step = session.process(&mut self.input);
+            let mut step = session.process(&mut self.client.input);
             if !session.errands.list.is_empty() {
                 match self.settle(session).await? {
                     Settled::Done => {}
                     Settled::Repeat => {
-                        self.input.rewind();
-                        step = Step::Unsettled;
+                        self.client.input.rewind();
+                        step = session.postpone(Delay::Unsettled);
                     }
                     Settled::ClientGone => return Ok(()),
                 }
@@ -100,58 +113,49 @@ impl Connection {
             match step {
                 Step::Read => {
                     self.unsettled = None;
-                    self.send(session).await?;
-                    if !self.receive(session).await? {
+                    // A node that has lost the role waits for its streams to close before it stops.
+                    let has_links = !session.errands.outboxes.is_empty();
+                    let changes = has_links.then_some(&mut self.directories);
+                    if !self.client.receive(&mut session.local, changes).await? {
                         return Ok(());
                     }
-                }
-                Step::Fetch(progress) => {
-                    self.send(session).await?;
-                    self.await_keys(session, progress).await?;
                 }
                 Step::Subscribed => {
                     if let Some(app) = &session.app {
                         subscribers::synchronize(&self.shared, app).await;
                     }
                 }
-                Step::Again | Step::Later => {
-                    if session.reply.out.len() > KEPT {
-                        self.send(session).await?;
-                    }
-                    tokio::task::yield_now().await;
-                }
+                Step::Again | Step::Later => self.pause(session).await?,
                 Step::Wait(waiting) => {
-                    self.send_replies(session, Some(self.input.offset(true))).await?;
-                    let is_muted = waiting.is_muted;
                     if !self.wait(session, waiting).await? {
                         return Ok(());
                     }
-                    if is_muted {
-                        session.reply.out.clear();
-                    }
                 }
                 Step::Login(login) => {
-                    let app = login::check(&self.shared, &login).await;
-                    let (is_muted, start) = (login.is_muted, session.reply.out.len());
+                    let app = self.shared.login(&login).await;
                     session.logged_in(login, app);
-                    if is_muted {
-                        session.reply.out.truncate(start);
-                    }
                 }
-                Step::Open(member) => {
-                    // What was asked before need not wait for it.
-                    self.send(session).await?;
-                    match self.links.open(session, member).await {
-                        Ok(()) => session.errands.opened(member, session.reply.protocol),
-                        Err(_) => self.await_change(session).await?,
-                    }
-                }
-                Step::Unsettled => {
-                    self.send(session).await?;
-                    self.await_change(session).await?;
-                }
-                Step::Close => return self.send_replies(session, None).await,
+                Step::Close => return self.client.send_replies(&mut session.local, None).await,
             }
+        }
+    }
+
+    /// Waits for what the next command needs, or lets other connections run.
+    async fn pause(&mut self, session: &mut Session) -> io::Result<()> {
+        let Some(delay) = session.delay.take() else {
+            self.client.send_if_full(&mut session.local).await?;
+            tokio::task::yield_now().await;
+            return Ok(());
+        };
+        // What was asked before need not wait for it.
+        self.client.send(&mut session.local).await?;
+        match delay {
+            Delay::Fetch(progress) => self.await_keys(session, progress).await,
+            Delay::Open(member) if self.links.open(session, member).await.is_ok() => {
+                session.errands.opened(member, session.local.reply.protocol);
+                Ok(())
+            }
+            Delay::Open(_) | Delay::Unsettled => self.await_change(session).await,
         }
     }
 
@@ -182,8 +186,8 @@ impl Connection {
             .map_err(io::Error::other)?;
         if session.has_versioned_origin() && self.last_keepalive.elapsed() > KEEPALIVE_INTERVAL {
             self.last_keepalive = Instant::now();
-            session.reply.out.extend_from_slice(KEEPALIVE);
-            self.send(session).await?;
+            session.local.reply.out.extend_from_slice(KEEPALIVE);
+            self.client.send(&mut session.local).await?;
         }
         Ok(())
     }
@@ -193,22 +197,12 @@ impl Connection {
         self.links.send(&mut session.errands).await?;
         while let Some(errand) = session.errands.list.pop_front() {
             let mut replies = if errand.waits {
-                self.send(session).await?;
-                let mut ahead = BytesMut::new();
+                self.client.send(&mut session.local).await?;
                 let replies = self.links.replies(&mut session.errands, errand.parts, None);
-                tokio::pin!(replies);
-                let replies = loop {
-                    tokio::select! {
-                        replies = &mut replies => break replies?,
-                        read = self.stream.read_buf(&mut ahead), if ahead.len() < READ_MUCH => {
-                            if !matches!(read, Ok(1..)) {
-                                return Ok(Settled::ClientGone);
-                            }
-                        }
-                    }
+                let Some(replies) = self.client.while_open(replies).await else {
+                    return Ok(Settled::ClientGone);
                 };
-                self.input.buffer.extend_from_slice(&ahead);
-                replies
+                replies?
             } else {
                 let patience = Some(self.shared.limits.peer);
                 self.links.replies(&mut session.errands, errand.parts, patience).await?
@@ -223,139 +217,29 @@ impl Connection {
                 replies.push(session.exec_deferred(&errand.deferred));
             }
             if !errand.is_muted {
-                errand.combine.write(&replies, &mut session.reply);
+                errand.combine.write(&replies, &mut session.local.reply);
             }
             // A client that does not read must pause the owner instead of filling this buffer.
-            if session.reply.out.len() > KEPT {
-                self.send(session).await?;
-            }
+            self.client.send_if_full(&mut session.local).await?;
         }
         Ok(Settled::Done)
     }
 
-    /// Sends the replies in one write, if the client takes them.
-    async fn send(&mut self, session: &mut Session) -> io::Result<()> {
-        self.send_replies(session, Some(self.input.offset(false))).await
-    }
-
-    async fn send_replies(&mut self, session: &mut Session, input: Option<u64>) -> io::Result<()> {
-        if session.reply.out.is_empty() {
-            return Ok(());
-        }
-        session.note_sent(input);
-        let out = &mut session.reply.out;
-        let sent = self.stream.try_write(out)?;
-        if sent < out.len() {
-            let rest = self.stream.write_all(&out[sent..], None);
-            timeout(self.shared.limits.slow_client, rest).await??;
-        }
-        out.clear();
-        out.shrink_to(KEPT);
-        Ok(())
-    }
-
-    /// Waits for more requests; messages are sent meanwhile. False when the client has gone.
-    async fn receive(&mut self, session: &mut Session) -> io::Result<bool> {
-        self.input.tidy();
-        let read_many = if self.read >= READ { READ_MUCH } else { READ };
-        let missing = self.input.needed.saturating_sub(self.input.buffer.len());
-        // A long one that was only announced gets its memory as it comes.
-        self.input.buffer.reserve(missing.min(1024 * 1024).max(read_many));
-        if session.app.is_none() {
-            let reading = self.stream.read_buf(&mut self.input.buffer);
-            self.read = timeout(self.shared.limits.login, reading).await??;
-            return Ok(self.read > 0);
-        }
-        loop {
-            let (has_links, messages) = (!session.errands.outboxes.is_empty(), session.messages());
-            if messages.is_none() && !has_links {
-                self.read = self.stream.read_buf(&mut self.input.buffer).await?;
-                return Ok(self.read > 0);
-            }
-            tokio::select! {
-                read = self.stream.read_buf(&mut self.input.buffer) => {
-                    self.read = read?;
-                    return Ok(self.read > 0);
-                }
-                Some(all) = next_messages(messages) => {
-                    all.iter().for_each(|message| message.write(&mut session.reply));
-                }
-                // A node that has lost the role waits for its streams to close before it stops.
-                Ok(()) = self.directories.changed(), if has_links => {
-                    if let Some(app) = session.app.clone() {
-                        session.follow_directory(&app.lock());
-                    }
-                    self.links.prune(&session.errands);
-                }
-            }
-            if session.has_lost_messages() {
-                return Err(io::Error::other("the client reads its messages too slowly"));
-            }
-            self.send(session).await?;
-        }
-    }
-
     /// Waits until there is something for a blocked command. False when the client has gone,
     /// or has to come again since another node has the keys.
-    async fn wait(&mut self, session: &mut Session, waiting: Waiting) -> io::Result<bool> {
-        let Waiting { number, mut answer, patience, keys, .. } = waiting;
-        let patience = patience.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
-        let is_over = tokio::time::sleep(patience);
-        tokio::pin!(is_over);
-        let scope = session.app.as_ref().map(|app| app.lock().scope).unwrap_or_default();
+    async fn wait(&mut self, session: &mut Session, mut waiting: Waiting) -> io::Result<bool> {
+        let Some(app) = &session.app else { return Ok(false) };
+        let (keys, scope) = (std::mem::take(&mut waiting.keys), app.lock().scope);
         let mut directories = self.shared.directories.subscribe();
-        let mut ahead = BytesMut::new();
-        let is_there = loop {
-            tokio::select! {
-                biased;
-                reply = &mut answer => {
-                    self.finish_wait(session, reply);
-                    break true;
-                }
-                () = &mut is_over => {
-                    if session.give_up(number) {
-                        session.reply.null_array();
-                    } else {
-                        let reply = (&mut answer).await;
-                        self.finish_wait(session, reply);
-                    }
-                    break true;
-                }
-                read = self.stream.read_buf(&mut ahead), if ahead.len() < READ_MUCH => {
-                    if !matches!(read, Ok(1..)) {
-                        session.give_up(number);
-                        break false;
-                    }
-                }
-                Ok(()) = directories.changed() => {
-                    let name = session.app.as_ref().map_or("", |app| &app.name);
-                    let now = Arc::clone(directories.borrow_and_update().of(name, scope));
-                    let has_moved = keys.iter().any(|key| !now.is_here(key));
-                    if has_moved && now.version().is_none() && session.give_up(number) {
-                        break false;
-                    }
+        let moved = async {
+            while directories.changed().await.is_ok() {
+                let now = Arc::clone(directories.borrow_and_update().of(&app.name, scope));
+                if now.version().is_none() && keys.iter().any(|key| !now.is_here(key)) {
+                    break;
                 }
             }
         };
-        self.input.buffer.extend_from_slice(&ahead);
-        Ok(is_there)
+        let give_up = |number| app.lock().keys.give_up(number);
+        self.client.wait(&mut session.local, waiting, give_up, moved).await
     }
-
-    /// A blocked command that a handover has interrupted gets no reply, and runs again.
-    fn finish_wait(&mut self, session: &mut Session, reply: Result<Vec<u8>, RecvError>) {
-        match reply {
-            Ok(reply) => session.reply.out.extend_from_slice(&reply),
-            Err(_) => self.input.rewind(),
-        }
-    }
-}
-
-/// All messages that are queued for a client, once there is one.
-async fn next_messages(messages: Option<&mut mpsc::Receiver<Message>>) -> Option<Vec<Message>> {
-    let messages = messages?;
-    let mut all = vec![messages.recv().await?];
-    while let Ok(more) = messages.try_recv() {
-        all.push(more);
-    }
-    Some(all)
 }

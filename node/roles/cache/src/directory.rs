@@ -4,17 +4,18 @@
 //! wins it by a hash of both. So a node that goes leaves its slots to all others alike, and
 //! one that comes takes some of each.
 
+mod slots;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rung_proto::NodeId;
+use rung_resp::{Partition, SLOTS, slot};
 use serde::{Deserialize, Serialize};
 
-use crate::slots::Slots;
+pub use self::slots::Slots;
 
-/// Slots that there are.
-pub const SLOTS: usize = 16_384;
 /// Bounds the upper half of SCAN cursors, which keeps them below the 14 digits that Lua prints.
 const CURSOR_PREFIXES: u64 = 23_000;
 
@@ -126,7 +127,7 @@ impl Directory {
     }
 
     /// The SCAN cursor for a position on a member, or 0 after the last member.
-    pub(crate) fn cursor(&self, member: u16, position: u32) -> u64 {
+    fn cursor(&self, member: u16, position: u32) -> u64 {
         if usize::from(member) >= self.members.len() {
             return 0;
         }
@@ -150,11 +151,6 @@ impl Directory {
     pub fn alone() -> Self {
         let here = NodeId::default();
         Self::new(here, vec![Member { node: here, epoch: 0 }])
-    }
-
-    /// Whether this node has a key.
-    pub fn is_here(&self, key: &[u8]) -> bool {
-        self.here == Some(self.member_of(key)) && !self.members.is_empty()
     }
 
     /// A number for the nodes that have keys, by which another one recognises them.
@@ -183,12 +179,6 @@ impl Directory {
         self.here.map(|number| self.members[usize::from(number)].epoch)
     }
 
-    /// Whether this node has everything.
-    #[inline]
-    pub fn is_all_here(&self) -> bool {
-        self.members.len() == 1 && self.here.is_some()
-    }
-
     /// The number of the member that has a key.
     pub fn member_of(&self, key: &[u8]) -> u16 {
         self.slots[usize::from(slot(key))]
@@ -203,6 +193,33 @@ impl Directory {
             }
         }
         shares
+    }
+}
+
+impl Partition for Directory {
+    fn is_here(&self, key: &[u8]) -> bool {
+        self.here == Some(self.member_of(key)) && !self.members.is_empty()
+    }
+
+    #[inline]
+    fn is_all_here(&self) -> bool {
+        self.members.len() == 1 && self.here.is_some()
+    }
+
+    fn is_coordinated(&self) -> bool {
+        self.version.is_some()
+    }
+
+    fn scan_position(&self, cursor: u64) -> u64 {
+        self.version().and(self.here).map_or(cursor, |_| self.read_cursor(cursor).1.into())
+    }
+
+    fn scan_cursor(&self, position: Option<u32>) -> u64 {
+        match (self.version().and(self.here), position) {
+            (Some(member), Some(position)) => self.cursor(member, position),
+            (Some(member), None) => self.cursor(member + 1, 0),
+            (None, position) => position.unwrap_or(0).into(),
+        }
     }
 }
 
@@ -283,37 +300,6 @@ fn weight(node: NodeId, slot: u64) -> u64 {
     hash ^ hash >> 33
 }
 
-/// The slot of a key. Of one with a part in braces, only that part counts.
-pub fn slot(key: &[u8]) -> u16 {
-    let tag = key.iter().position(|byte| *byte == b'{').and_then(|start| {
-        let rest = &key[start + 1..];
-        let end = rest.iter().position(|byte| *byte == b'}')?;
-        (end > 0).then(|| &rest[..end])
-    });
-    crc16(tag.unwrap_or(key)) % SLOTS as u16
-}
-
-/// CRC-16 with the polynomial 0x1021, as the slots of Redis are counted.
-fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |sum, byte| sum << 8 ^ TABLE[usize::from((sum >> 8) as u8 ^ byte)])
-}
-
-static TABLE: [u16; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut sum = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            sum = if sum & 0x8000 != 0 { sum << 1 ^ 0x1021 } else { sum << 1 };
-            bit += 1;
-        }
-        table[byte] = sum;
-        byte += 1;
-    }
-    table
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -321,14 +307,6 @@ mod tests {
     fn directory(nodes: impl Iterator<Item = u64>) -> Directory {
         let members = nodes.map(|node| Member { node: NodeId(node), epoch: 1 });
         Directory::new(NodeId(1), members.collect())
-    }
-
-    #[test]
-    fn slots_are_those_of_redis() {
-        assert_eq!(crc16(b"123456789"), 0x31C3);
-        assert_eq!(slot(b"foo"), 12182);
-        assert_eq!(slot(b"{user1000}.following"), slot(b"{user1000}.followers"));
-        assert_eq!(slot(b"foo{}{bar}"), crc16(b"foo{}{bar}") % 16_384);
     }
 
     #[test]

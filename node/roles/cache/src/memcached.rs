@@ -10,12 +10,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use rung_resp::{Login, frames, write_request};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
-use crate::frames;
-use crate::login::{self, Login};
-use crate::reply::Reply;
-use crate::server::Shared;
+use crate::app::Shared;
+use crate::connection;
 
 /// The longest key and the longest line, as in memcached.
 const LONGEST_KEY: usize = 250;
@@ -160,7 +159,7 @@ where
             Progress::Request(request, end) => {
                 input.advance(end);
                 let app = match credentials(&request) {
-                    Some(login) => login::check(shared, &login).await,
+                    Some(login) => shared.login(&login).await,
                     None => None,
                 };
                 let mut answer = Vec::new();
@@ -172,7 +171,7 @@ where
                 }
                 client.write_all(&answer).await?;
                 if let Some(app) = app {
-                    break shared.pipe(app);
+                    break connection::pipe(shared, app);
                 }
             }
         }
@@ -198,15 +197,12 @@ async fn requests<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut asked, mut asking, mut is_over) = (VecDeque::new(), Reply::new(2), false);
+    let (mut asked, mut asking, mut is_over) = (VecDeque::new(), Vec::new(), false);
     while asked.len() < TOGETHER {
         match parse(input) {
             Progress::Request(request, end) => {
                 input.advance(end);
-                for words in &request.commands {
-                    asking.array(words.len());
-                    words.iter().for_each(|word| asking.bulk(word));
-                }
+                request.commands.iter().for_each(|it| write_request(&mut asking, it.iter()));
                 asked.push_back(request);
             }
             Progress::Incomplete => break,
@@ -219,7 +215,7 @@ where
     let (mut out, has_more) = (Vec::new(), asked.len() == TOGETHER);
     let (mut receive, mut send) = tokio::io::split(store);
     // What is asked may be longer than what is on its way at a time.
-    let sending = async { send.write_all(&asking.out).await };
+    let sending = async { send.write_all(&asking).await };
     let receiving = async {
         let mut replies = BytesMut::new();
         for request in asked {
@@ -253,11 +249,13 @@ where
 
 /// Reads all requests, has each carried out, and makes its answer from several kinds of
 /// replies: for a fuzzer.
-pub fn translate_all(mut bytes: &[u8], mut carry_out: impl FnMut(&[Vec<Vec<u8>>])) {
+pub fn parse_any_text(mut bytes: &[u8]) {
     let item = "*3\r\n$1\r\n5\r\n$2\r\n10\r\n$1\r\n7\r\n";
     while let Progress::Request(request, end) = parse(bytes) {
         bytes = &bytes[end..];
-        carry_out(&request.commands);
+        let mut commands = Vec::new();
+        request.commands.iter().for_each(|it| write_request(&mut commands, it.iter()));
+        rung_resp::parse_any(&commands);
         for reply in ["", "*-1\r\n", ":60000\r\n", "+STORED\r\n", "-ERR no\r\n", "$-1\r\n", item] {
             let mut out = Vec::new();
             request.shape.write(&vec![reply.into(); request.commands.len()], &mut out);
@@ -268,6 +266,8 @@ pub fn translate_all(mut bytes: &[u8], mut carry_out: impl FnMut(&[Vec<Vec<u8>>]
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn commands(text: &str) -> Vec<String> {
@@ -297,6 +297,19 @@ mod tests {
             for end in 0..text.len() {
                 assert_eq!(parse(&text.as_bytes()[..end]), Progress::Incomplete);
             }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_requests_of_memcached_are_told_something(
+            lines in prop::collection::vec(
+                "(mg|ms|md|ma|set|cas|get|gat|incr) [a-c] ?[0-3]?( [a-zA-Z][0-9a-zA-Z=+]{0,3}){0,6}\r\n", 0..20),
+            bytes in prop::collection::vec(any::<u8>(), 0..50),
+        ) {
+            parse_any_text(lines.concat().as_bytes());
+            parse_any_text(&bytes);
+            parse_any_text(&[&lines.concat().into_bytes()[..], &bytes].concat());
         }
     }
 }

@@ -5,7 +5,6 @@
 //! the driver never stops reading, and a stalled channel holds at most [`WINDOW`] bytes in each
 //! direction. Channels take turns by frames, so a large value does not delay the small ones.
 
-pub mod accept;
 pub mod dial;
 mod frame;
 #[cfg(test)]
@@ -14,10 +13,11 @@ mod tests;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use self::frame::{Frame, MAX_PAYLOAD, ProtocolError};
@@ -80,13 +80,9 @@ impl Buffers {
 }
 
 impl Link {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns `None` if the link is closed or full. Only the dialing side opens channels.
     fn open(self: &Arc<Self>, header: &[u8]) -> Option<Channel> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.is_closed || state.channels.len() >= MAX_CHANNELS {
             return None;
         }
@@ -162,7 +158,7 @@ pub struct Channel {
 impl Channel {
     /// Appends the bytes that have arrived. Returns 0 once the channel or its link is closed.
     pub fn poll_read(&mut self, cx: &Context<'_>, buffer: &mut BytesMut) -> Poll<usize> {
-        let mut state = self.link.lock();
+        let mut state = self.link.0.lock();
         let Some(channel) = state.channels.get_mut(&self.id) else { return Poll::Ready(0) };
         let length = channel.input.chunk().len();
         if length == 0 && !channel.is_closed {
@@ -181,7 +177,7 @@ impl Channel {
 
     /// Queues as many bytes as the window allows.
     pub fn poll_write(&mut self, cx: &Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let state = &mut *self.link.lock();
+        let state = &mut *self.link.0.lock();
         let Some(channel) = state.channels.get_mut(&self.id).filter(|it| !it.is_closed) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
@@ -202,7 +198,7 @@ impl Channel {
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        let mut state = self.link.lock();
+        let mut state = self.link.0.lock();
         state.channels.remove(&self.id);
         state.send_control(self.id, Frame::Close);
     }
@@ -213,21 +209,21 @@ impl Drop for Channel {
 /// Each poll of its task calls [`Driver::receive`] and then [`Driver::send`]. Both work until they
 /// would block, and register the task's waker.
 #[derive(Default)]
-struct Driver {
+pub struct Driver {
     link: Arc<Link>,
     input: BytesMut,
     output: BytesMut,
 }
 
 impl Driver {
-    fn receive(
+    pub fn receive(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut (impl AsyncRead + Unpin),
         mut accept: impl FnMut(&[u8], Channel),
     ) -> io::Result<()> {
         // `send` follows, so channels need not wake this task.
-        self.link.lock().driver = None;
+        self.link.0.lock().driver = None;
         loop {
             self.input.reserve(BATCH);
             let read = pin!(stream.read_buf(&mut self.input)).poll(cx);
@@ -236,7 +232,7 @@ impl Driver {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             while let Some((id, frame, length)) = Frame::decode(&self.input)? {
-                let opened = self.link.lock().apply(id, frame)?;
+                let opened = self.link.0.lock().apply(id, frame)?;
                 if let Some(header) = opened {
                     accept(header, Channel { link: Arc::clone(&self.link), id });
                 }
@@ -245,15 +241,15 @@ impl Driver {
         }
     }
 
-    fn send(
+    pub fn send(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
-        self.link.lock().driver = Some(cx.waker().clone());
+        self.link.0.lock().driver = Some(cx.waker().clone());
         loop {
             if self.output.is_empty() {
-                self.link.lock().fill(&mut self.output);
+                self.link.0.lock().fill(&mut self.output);
             }
             if self.output.is_empty() {
                 return Ok(());
@@ -269,7 +265,7 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        let mut state = self.link.lock();
+        let mut state = self.link.0.lock();
         state.is_closed = true;
         state.channels.values_mut().for_each(Buffers::close);
     }
@@ -286,5 +282,5 @@ pub fn parse_any_link(mut bytes: &[u8]) {
     let (mut driver, mut channels) = (Driver::default(), Vec::new());
     let cx = &mut Context::from_waker(Waker::noop());
     assert!(driver.receive(cx, &mut bytes, |_, channel| channels.push(channel)).is_err());
-    assert!(driver.link.lock().channels.values().all(|it| it.input.len() <= WINDOW));
+    assert!(driver.link.0.lock().channels.values().all(|it| it.input.len() <= WINDOW));
 }

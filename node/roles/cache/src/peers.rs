@@ -1,18 +1,49 @@
 //! The other nodes of the cluster, and request-response streams to their caches.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rung_proto::{NodeId, encoding};
-use rung_transport::{MeshStream, Traffic};
-use serde::Serialize;
+use rung_transport::{Mesh, MeshStream, StreamKind, Traffic};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::links::{Header, Purpose};
-use crate::server::Shared;
-
+/// A stream was not taken: there is no such app here, or no server.
+pub const CODE_REFUSED: u32 = 1;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a stream carries, other than commands. Used from format 8 on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    Handover,
+    Subscribers,
+    /// The multiplexed sessions of many clients, from format 14 on.
+    Sessions,
+}
+
+/// What a stream begins with.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Header {
+    pub app: String,
+    /// Since when the node that is asked has its keys.
+    pub epoch: u64,
+    /// The version in which it replies.
+    pub protocol: u8,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<Purpose>,
+    /// The node and the ID of the client whose commands follow, for CLIENT UNBLOCK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<(NodeId, u64)>,
+}
+
+impl Header {
+    pub fn read(bytes: &[u8]) -> Option<Self> {
+        encoding::decode(bytes).ok()
+    }
+}
 
 /// Another node of the cluster, with or without the role.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +65,14 @@ pub trait Peers: Send + Sync {
     fn format(&self) -> u32;
 }
 
-impl Shared {
+/// Opens streams to the caches of other nodes.
+pub struct Network {
+    pub mesh: Option<Mesh>,
+    pub peers: Option<Arc<dyn Peers>>,
+    pub stream_kind: StreamKind,
+}
+
+impl Network {
     pub fn all_peers(&self) -> Vec<Peer> {
         self.peers.as_ref().map(|peers| peers.all()).unwrap_or_default()
     }

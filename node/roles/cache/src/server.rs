@@ -1,53 +1,43 @@
 //! The listener, its threads, and the apps that clients belong to.
 
+mod accept;
 mod operator;
-mod primary;
+mod service;
+mod top;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rung_cache::{Config, Figures, Policy};
+use parking_lot::Mutex;
+use rung_cache::Config;
 use rung_heap::StoreSize;
 use rung_net::{Counted, Listener, PoolConfig, Stream, WorkerPool};
-use rung_scram::{ScramVerifier, UserRecord, Users};
+use rung_resp::{FLUSH_CHANNEL, INVALIDATION_CHANNEL, Tell};
+use rung_scram::UserRecord;
 use rung_transport::{Mesh, MeshStream, StreamKind};
-use tokio::io::DuplexStream;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use crate::app::{App, Tell, now};
-use crate::directory::{Directories, Directory, Scope};
+pub use self::operator::Answer;
+use self::service::{CacheService, Protocol};
+pub use self::top::{Top, TopKey};
+use crate::app::{App, AppFigures, AppRecord, Limits, Shared};
+use crate::directory::{Directories, Directory};
+use crate::handover::moving::{Mover, leave_to_others};
 use crate::handover::{export, import};
-use crate::links::{Header, Purpose};
-use crate::moving::Mover;
-use crate::mux::accept;
 use crate::mux::dial::Dialed;
-use crate::peers::Peers;
-pub use crate::server::operator::Answer;
-pub use crate::server::primary::Primary;
-use crate::service::{CacheService, Protocol};
-use crate::session::Session;
+use crate::peers::{CODE_REFUSED, Header, Network, Peers, Purpose};
 use crate::socket::Socket;
-use crate::{connection, copies, scripts, subscribers};
+use crate::{connection, subscribers};
 
-/// The version of Redis whose commands these are.
-pub const REDIS_VERSION: &str = "7.0.15";
 /// How often expired keys are cleared away, and how soon again when there are more.
 const TEND: Duration = Duration::from_millis(250);
 const TEND_ON: Duration = Duration::from_millis(2);
 /// Tables and buffers outside the stores grow with them, by about this fraction.
 const UNCOUNTED_DIVISOR: usize = 50;
-/// A stream was not taken: there is no such app here, or no server.
-pub const CODE_REFUSED: u32 = 1;
-/// How long a stream waits for an app that this node does not know yet.
-const APP_WAIT: Duration = Duration::from_secs(6);
-const APP_AGAIN: Duration = Duration::from_millis(10);
-/// How much of an operator's command is on its way at a time.
-const PIPE: usize = 64 * 1024;
 
 /// How the server is set up.
 #[derive(Clone)]
@@ -71,53 +61,6 @@ pub struct ServerConfig {
     pub limits: Limits,
 }
 
-/// Bounds of what clients can make grow.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    pub connections: usize,
-    /// For the password.
-    pub login: Duration,
-    /// The longest time that a client takes no byte of what it is sent.
-    pub slow_client: Duration,
-    /// The longest time that another node takes for a command that does not wait.
-    pub peer: Duration,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            connections: 10_000,
-            login: Duration::from_secs(10),
-            slow_client: Duration::from_secs(60),
-            peer: Duration::from_secs(10),
-        }
-    }
-}
-
-/// An app that has a cache.
-#[derive(Clone)]
-pub struct AppRecord {
-    pub name: String,
-    pub verifier: ScramVerifier,
-    /// Bytes that its data may take on this node.
-    pub memory: usize,
-    pub policy: Policy,
-    pub scope: Scope,
-}
-
-/// What an app has on this node.
-#[derive(Clone, Debug)]
-pub struct AppFigures {
-    pub app: String,
-    pub keys: usize,
-    /// Bytes that its data takes, and may take.
-    pub bytes: usize,
-    pub limit: usize,
-    pub clients: usize,
-    pub commands: u64,
-    pub store: Figures,
-}
-
 /// Why the server could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
@@ -125,73 +68,6 @@ pub enum ServerError {
     Listen { address: SocketAddr, source: std::io::Error },
     #[error("cannot start a thread for cache clients: {0}")]
     Thread(std::io::Error),
-}
-
-/// What all connections share.
-pub struct Shared {
-    pub limits: Limits,
-    pub mesh: Option<Mesh>,
-    pub peers: Option<Arc<dyn Peers>>,
-    pub stream_kind: StreamKind,
-    pub dialed: Dialed,
-    pub directories: watch::Sender<Directories>,
-    tell: Tell,
-    users: ArcSwap<Users>,
-    apps: ArcSwap<HashMap<String, Arc<App>>>,
-    pub connections: Arc<AtomicUsize>,
-    pub connections_refused: AtomicU64,
-    /// Streams on which other nodes send commands.
-    peer_sessions: Arc<AtomicUsize>,
-    /// Streams on which other nodes pull keys. The last batch has arrived when one closes.
-    export_streams: Arc<AtomicUsize>,
-    last_client: AtomicU64,
-    /// Keys that others have are not given to them any more.
-    pub hurries: AtomicBool,
-}
-
-impl Shared {
-    pub fn users(&self) -> Arc<Users> {
-        self.users.load_full()
-    }
-
-    pub fn next_client(&self) -> u64 {
-        self.last_client.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// A session for an app whose client has shown who it is, on this thread.
-    pub fn pipe(self: &Arc<Self>, app: Arc<App>) -> DuplexStream {
-        let (mine, theirs) = tokio::io::duplex(PIPE);
-        let directory = Arc::clone(&self.directories.borrow().near);
-        let session = Session::of_operator(self.next_client(), app, directory);
-        tokio::spawn(connection::serve(Arc::clone(self), session, Stream::Pipe(theirs)));
-        mine
-    }
-
-    pub fn app(&self, name: &str) -> Option<Arc<App>> {
-        self.apps.load().get(name).cloned()
-    }
-
-    /// Waits for an app that another node has learned of before this one.
-    async fn await_app(&self, name: &str) -> Option<Arc<App>> {
-        let until = Instant::now() + APP_WAIT;
-        loop {
-            match self.app(name) {
-                None if Instant::now() < until => tokio::time::sleep(APP_AGAIN).await,
-                app => return app,
-            }
-        }
-    }
-
-    /// Runs the session of another node's client.
-    pub async fn serve_peer(self: Arc<Self>, header: Header, socket: Socket) {
-        let Some(app) = self.await_app(&header.app).await else {
-            return socket.close(CODE_REFUSED).await;
-        };
-        let _counted = Counted::new(&self.peer_sessions);
-        let directory = Arc::clone(&self.directories.borrow().near);
-        let session = Session::of_peer(self.next_client(), app, directory, &header);
-        connection::serve_socket(self, session, socket).await;
-    }
 }
 
 /// A running server. Dropping it ends it.
@@ -214,7 +90,7 @@ impl Server {
     /// # Errors
     /// A port that is taken, or no threads.
     pub fn start(config: ServerConfig) -> Result<Self, ServerError> {
-        let ServerConfig { threads, limits, .. } = config;
+        let ServerConfig { threads, limits, mesh, peers, stream_kind, .. } = config;
         let open = |address| {
             let listener = Listener::bind(address);
             let listener = listener.map_err(|source| ServerError::Listen { address, source })?;
@@ -234,12 +110,10 @@ impl Server {
         let pool = WorkerPool::start(pool).map_err(ServerError::Thread)?;
         let shared = Arc::new(Shared {
             limits,
-            mesh: config.mesh,
-            peers: config.peers,
+            network: Arc::new(Network { mesh, peers, stream_kind }),
             dialed: Dialed::default(),
             peer_sessions: Arc::default(),
             export_streams: Arc::default(),
-            stream_kind: config.stream_kind,
             directories: watch::Sender::new(Directories::same(Directory::alone())),
             tell: config.tell,
             users: ArcSwap::default(),
@@ -295,7 +169,7 @@ impl Server {
         let users = users.map(|AppRecord { name, verifier, .. }| UserRecord { name, verifier });
         let users: Vec<_> = users.collect();
         self.shared.users.rcu(|before| before.replaced_by(users.clone()));
-        let mut unopened = self.unopened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unopened = self.unopened.lock();
         for (listener, protocol) in unopened.drain(..) {
             self.pool.accept(listener, CacheService { shared: Arc::clone(&self.shared), protocol });
         }
@@ -312,7 +186,7 @@ impl Server {
         self.shared.directories.send_replace(now.clone());
         for app in self.shared.apps.load().values() {
             let mut state = app.lock();
-            let directory = Arc::clone(now.of(&app.name, state.scope));
+            let directory = now.of(&app.name, state.scope);
             state.adopt(directory);
         }
         // Wakes the connections again, now that their apps have switched.
@@ -350,19 +224,19 @@ impl Server {
             // Others had the keys in between.
             for app in apps.values() {
                 let mut state = app.lock();
-                state.store.clear_all();
-                state.arrivals = None;
+                state.keys.store.clear_all();
+                state.forget_arrivals();
             }
         }
         for app in apps.values() {
             let mut state = app.lock();
             let scope = state.scope;
             state.expect(before.of(&app.name, scope), now.of(&app.name, scope));
-            state.directory = Arc::clone(now.of(&app.name, scope));
+            state.set_directory(now.of(&app.name, scope));
         }
         self.shared.directories.send_replace(now.clone());
         // Whoever had a key until now does not hear of its changes any more.
-        apps.values().for_each(|app| app.lock().all_outdated());
+        apps.values().for_each(|app| app.lock().keys.all_outdated());
         for (name, app) in &*apps {
             let scope = app.lock().scope;
             let directory = now.of(&app.name, scope);
@@ -374,7 +248,7 @@ impl Server {
                 directory: Arc::clone(directory),
                 links: BTreeMap::new(),
             });
-            app.leave_to_others(directory, mover);
+            leave_to_others(app, directory, mover);
         }
     }
 
@@ -386,7 +260,7 @@ impl Server {
     /// What each app has here, and what was done for it.
     pub fn figures(&self) -> Vec<AppFigures> {
         let apps = self.shared.apps.load();
-        let mut all: Vec<AppFigures> = apps.iter().map(|(name, app)| app.figures(name)).collect();
+        let mut all: Vec<AppFigures> = apps.values().map(|app| app.figures()).collect();
         all.sort_by(|left, right| left.app.cmp(&right.app));
         all
     }
@@ -407,11 +281,11 @@ impl Server {
         let Some(app) = self.shared.app(app) else { return };
         let mut state = app.lock();
         match (channel, text) {
-            (copies::CHANNEL, _) => state.receive_signal(text),
+            (INVALIDATION_CHANNEL, _) => state.keys.receive_signal(text),
             // The members have received the command itself.
-            (scripts::FLUSH_CHANNEL, _) if state.directory.here().is_some() => {}
-            (scripts::FLUSH_CHANNEL, _) => state.scripts.clear(),
-            _ => _ = state.channels.publish(channel, text),
+            (FLUSH_CHANNEL, _) if state.directory.here().is_some() => {}
+            (FLUSH_CHANNEL, _) => state.keys.scripts.clear(),
+            _ => _ = state.keys.channels.publish(channel, text),
         }
     }
 
@@ -423,7 +297,8 @@ impl Server {
         let shared = Arc::clone(&self.shared);
         match header.purpose {
             None => {
-                self.pool.spawn(shared.serve_peer(header, Socket::Stream(Stream::Mesh(stream))))
+                let socket = Socket::Stream(Stream::Mesh(stream));
+                self.pool.spawn(connection::serve_peer(shared, header, socket));
             }
             Some(Purpose::Sessions) => {
                 let mut runtimes = self.pool.runtimes();
@@ -464,7 +339,7 @@ impl Drop for Server {
         self.pool.join();
         // The record of which nodes' clients cache which keys is lost with the server.
         for app in self.shared.apps.load().keys() {
-            (self.shared.tell)(app, copies::CHANNEL, b"");
+            (self.shared.tell)(app, INVALIDATION_CHANNEL, b"");
         }
     }
 }
@@ -478,15 +353,13 @@ async fn tend(shared: Arc<Shared>) {
         for app in apps.values() {
             subscribers::start_feeds(&shared, app);
             let mut state = app.lock();
-            has_more |= state.store.tend(now());
-            state.tell_of_changes();
-            state.announce_event_classes();
-            state.sample_memory();
-            bytes += state.store.own_memory();
+            has_more |= state.keys.tend();
+            state.keys.announce_event_classes();
+            bytes += state.keys.store.own_memory();
         }
         size.set(bytes);
         for app in apps.values() {
-            app.lock().store.set_holes(size.overhead() + bytes / UNCOUNTED_DIVISOR, bytes);
+            app.lock().keys.store.set_holes(size.overhead() + bytes / UNCOUNTED_DIVISOR, bytes);
         }
         drop(apps);
         if has_more {

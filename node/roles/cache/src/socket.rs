@@ -4,9 +4,11 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use rung_net::Stream;
+use rung_resp::Transport;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::mux::Channel;
@@ -32,14 +34,9 @@ impl Socket {
         }
     }
 
-    /// Appends to `input`. Returns 0 once the peer has closed. Cancel safe.
-    pub fn read_buf(&mut self, input: &mut BytesMut) -> impl Future<Output = io::Result<usize>> {
-        poll_fn(move |cx| self.poll_read(cx, input))
-    }
-
     /// Writes what fits without waiting, which saves the timer of a write with a deadline.
     #[inline]
-    pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Self::Stream(stream) = self {
             return stream.try_write(bytes);
         }
@@ -77,6 +74,19 @@ impl Socket {
         .await
     }
 
+    /// The same within a time limit.
+    pub async fn write_within(
+        &mut self,
+        bytes: &[u8],
+        replies: Option<&mut BytesMut>,
+        limit: Duration,
+    ) -> io::Result<()> {
+        match self.try_write(bytes)? {
+            sent if sent == bytes.len() => Ok(()),
+            sent => tokio::time::timeout(limit, self.write_all(&bytes[sent..], replies)).await?,
+        }
+    }
+
     /// Closes the socket. A mesh stream is aborted with `mesh_code`.
     pub async fn close(self, mesh_code: u32) {
         match self {
@@ -88,10 +98,18 @@ impl Socket {
     }
 }
 
+impl Transport for Socket {
+    fn receive(&mut self, input: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send {
+        poll_fn(move |cx| self.poll_read(cx, input))
+    }
+
+    fn send(&mut self, out: &[u8], limit: Duration) -> impl Future<Output = io::Result<()>> + Send {
+        self.write_within(out, None, limit)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test]

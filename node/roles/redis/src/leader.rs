@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use rung_cache::{Policy, Store};
 use rung_journal::{Piece, Writer};
-use rung_resp::{Receipt, ScriptChange};
+use rung_resp::{Receipt, ScriptChange, State};
 
 use crate::follower::{Follower, empty_store};
+use crate::primary::write_check;
 use crate::record::Header;
 use crate::replica::Replica;
 use crate::scripts::Scripts;
@@ -36,6 +37,8 @@ pub struct Leader<'a> {
     rounds: VecDeque<Round>,
     /// The waiters of the next round.
     waiters: Vec<Waiter>,
+    /// Whether writes are refused for lack of disk space.
+    is_disk_full: bool,
 }
 
 struct Round {
@@ -63,14 +66,14 @@ async fn next_tend(has_work: bool) {
 impl<'a> Leader<'a> {
     pub fn new(replica: &'a Replica, term: &'a Term, writer: Writer, scripts: Scripts) -> Self {
         let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
-        term.primary.access(|store, durable| {
+        term.primary.access(|State { store, before_write, .. }| {
             store.configure(limit, Policy::NoEviction);
             store.set_format(replica.format());
-            durable.is_disk_full = is_disk_full;
+            *before_write = Some(write_check(is_disk_full));
         });
         let sequence = term.receipts().sequence();
         let (rounds, waiters) = (VecDeque::new(), Vec::new());
-        Self { replica, term, writer, scripts, sequence, rounds, waiters }
+        Self { replica, term, writer, scripts, sequence, rounds, waiters, is_disk_full }
     }
 
     /// Returns when the shard has another primary or was restored.
@@ -105,19 +108,18 @@ impl<'a> Leader<'a> {
     }
 
     fn tend(&self) -> bool {
-        let limit = self.replica.limit();
-        let bytes = self.term.primary.access(|store, _| {
-            store.configure(limit, Policy::NoEviction);
-            store.set_format(self.replica.format());
-            store.live_memory() as u64
+        let figures = self.term.primary.access(|state| {
+            state.store.configure(self.replica.limit(), Policy::NoEviction);
+            state.store.set_format(self.replica.format());
+            (state.key_count(), state.store.live_memory(), state.clients.len(), state.commands)
         });
-        let figures = self.term.primary.figures();
+        let (keys, bytes, clients, commands) = figures.unwrap_or_default();
         self.replica.report(|status| {
-            (status.primary, status.keys) = (true, figures.keys as u64);
-            (status.bytes, status.log_bytes) = (bytes.unwrap_or(0), self.writer.stored_bytes());
-            (status.clients, status.commands) = (figures.clients as u64, figures.commands);
+            (status.primary, status.keys) = (true, keys as u64);
+            (status.bytes, status.log_bytes) = (bytes as u64, self.writer.stored_bytes());
+            (status.clients, status.commands) = (clients as u64, commands);
         });
-        self.term.primary.tend()
+        self.term.primary.access(State::tend).unwrap_or(false)
     }
 
     /// A round has a high fixed cost, so a few clients do not get their own behind a large one.
@@ -131,7 +133,7 @@ impl<'a> Leader<'a> {
     /// Lets the requests that are already arriving share the next commit. It never sleeps, so it
     /// delays a single client only by a few polls of the sockets.
     async fn fill_batch(&mut self) {
-        if self.term.primary.access(|store, _| store.effect_bytes()) == Some(0) {
+        if self.term.primary.access(|state| state.store.effect_bytes()) == Some(0) {
             return;
         }
         let (started, mut idle_turns) = (Instant::now(), 0);
@@ -146,18 +148,24 @@ impl<'a> Leader<'a> {
     fn start_round(&mut self) -> Result<(), ReplicaError> {
         let (term, sequence) = (self.term, self.sequence + 1);
         let is_disk_full = self.replica.shard().keeps_room();
-        let changes = term.primary.access(|store, durable| {
-            let was_disk_full = std::mem::replace(&mut durable.is_disk_full, is_disk_full);
-            let receipts = std::mem::take(&mut durable.receipts);
-            if is_disk_full && was_disk_full {
-                // Writes were refused. Expiries and scripts can wait, and messages get no receipts.
-                return Changes::default();
-            }
-            let (scripts, effects) = (std::mem::take(&mut durable.scripts), store.take_effects());
-            let header = Header { sequence, receipts, scripts };
-            let piece = if is_disk_full { None } else { self.piece(store, &header, effects.len()) };
-            Changes { effects, header, piece }
-        });
+        let was_disk_full = std::mem::replace(&mut self.is_disk_full, is_disk_full);
+        let changes =
+            term.primary.access(|State { store, receipts, scripts, before_write, .. }| {
+                if is_disk_full != was_disk_full {
+                    *before_write = Some(write_check(is_disk_full));
+                }
+                let receipts = std::mem::take(receipts);
+                if is_disk_full && was_disk_full {
+                    // Writes were refused. Expiries and scripts can wait, and messages get no receipts.
+                    return Changes::default();
+                }
+                let scripts = scripts.changes.replace(Vec::new()).unwrap_or_default();
+                let effects = store.take_effects();
+                let header = Header { sequence, receipts, scripts };
+                let piece =
+                    if is_disk_full { None } else { self.piece(store, &header, effects.len()) };
+                Changes { effects, header, piece }
+            });
         let Changes { effects, header, piece } = changes.ok_or(ReplicaError::Panicked)?;
         let is_empty =
             effects.is_empty() && header.receipts.is_empty() && header.scripts.is_empty();
@@ -210,7 +218,7 @@ impl<'a> Leader<'a> {
     /// Takes the store from a closed term. It is retained only if the log describes all of it.
     pub fn into_follower(self) -> Option<Follower> {
         let take = |store: &mut Store| std::mem::replace(store, empty_store(0));
-        let mut store = self.term.primary.access(|store, _| take(store))?;
+        let mut store = self.term.primary.access(|state| take(&mut state.store))?;
         let reader = self.writer.into_reader()?;
         if store.effect_bytes() > 0 {
             return None;

@@ -1,4 +1,4 @@
-//! Durable Redis: the cache's engine, replicated through a journal. See `DESIGN.md`.
+//! Durable Redis: a key space of `rung-resp`, replicated through a journal. See `DESIGN.md`.
 //!
 //! A [`Replica`] holds an app's keys in memory. On the shard's primary it executes commands and
 //! logs their effects, and elsewhere it applies that log. A [`Server`] accepts the clients of a
@@ -10,7 +10,9 @@ mod backlog;
 mod follower;
 mod leader;
 mod link;
+mod login;
 mod pending;
+mod primary;
 mod receipts;
 mod record;
 mod relay;
@@ -22,6 +24,7 @@ mod term;
 pub use backlog::BacklogError;
 pub use follower::apply_any;
 pub use link::parse_any;
+pub use primary::Primary;
 pub use replica::{Replica, ReplicaConfig};
 pub use server::{App, Server, ServerConfig};
 

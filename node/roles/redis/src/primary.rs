@@ -1,64 +1,81 @@
-//! The engine of a durable key space on its primary.
+//! The key space on the primary, and the sessions of its clients.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use rung_cache::Store;
-use rung_net::Stream;
+use rung_resp::{
+    Checkpoint, Connection, Labels, Refusal, Session, SessionProgress, State, Step, WriteHook,
+    find_user, now,
+};
 use rung_scram::Users;
-use rung_transport::StreamKind;
 use tokio::io::DuplexStream;
-use tokio::sync::watch;
 
-use super::{AppFigures, Limits, Shared};
-use crate::app::{App, Tell, now};
-use crate::connection;
-use crate::directory::{Directories, Directory};
-use crate::durable::{Durable, ScriptChange};
-use crate::mux::dial::Dialed;
-use crate::session::Session;
-use crate::session::resume::{Checkpoint, Labels, Resumable, SessionProgress};
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How far uncommitted effects may exceed the memory limit. Connections stop reading much earlier,
+/// so only short commands with huge effects get here.
+const MAX_BACKLOG_BYTES: usize = 256 << 20;
+const DISK_FULL: &str = "MISCONF the disk of the primary is almost full, so writes are disabled";
+const BACKLOGGED: &str = "TRYAGAIN too many changes are waiting to be committed";
 
 /// Executes the commands of one app on a store that records its effects. It neither logs them nor
 /// delays replies: the caller must not pass on output before the effects so far are committed.
 pub struct Primary {
-    shared: Arc<Shared>,
-    app: Arc<App>,
+    app: String,
+    /// Not of `parking_lot`: [`Primary::access`] relies on poisoning.
+    state: Mutex<State>,
+    /// The passwords as of the newest connection.
+    users: parking_lot::Mutex<Arc<Users>>,
+    last_client: AtomicU64,
+}
+
+/// Removes a session from the key space when dropped, also if its future is.
+struct Client<'a>(&'a Primary, Session);
+
+impl Drop for Client<'_> {
+    fn drop(&mut self) {
+        self.1.leave(&mut self.0.lock());
+    }
+}
+
+/// Refuses the writes that the log cannot take.
+pub fn write_check(is_disk_full: bool) -> WriteHook {
+    Box::new(move |store, _, _, _| {
+        if is_disk_full {
+            Err(Refusal::text(DISK_FULL))
+        } else if store.effect_bytes().saturating_sub(store.config().limit) > MAX_BACKLOG_BYTES {
+            Err(Refusal::text(BACKLOGGED))
+        } else {
+            Ok(())
+        }
+    })
 }
 
 impl Primary {
-    pub fn new(name: &str, mut store: Store, scripts: impl Iterator<Item: AsRef<[u8]>>) -> Self {
-        let tell: Tell = Arc::new(|_, _, _| ());
-        let directories = Directories::same(Directory::alone());
-        let app = App::new(name, store.config(), Arc::clone(&tell), Arc::clone(&directories.near));
+    pub fn new(app: &str, mut store: Store, scripts: impl Iterator<Item: AsRef<[u8]>>) -> Self {
         store.lead();
-        let mut state = app.lock();
-        (state.store, state.durable) = (store, Some(Durable::default()));
+        let mut state = State::new(app, store, Arc::new(|_, _, _| ()));
         state.scripts.changes = Some(Vec::new());
         scripts.for_each(|source| _ = state.scripts.remember(source.as_ref()));
-        drop(state);
-        let app = Arc::new(app);
-        let shared = Arc::new(Shared {
-            limits: Limits::default(),
-            mesh: None,
-            peers: None,
-            dialed: Dialed::default(),
-            stream_kind: StreamKind(0),
-            directories: watch::Sender::new(directories),
-            tell,
-            users: ArcSwap::default(),
-            apps: ArcSwap::from_pointee(HashMap::from([(name.to_owned(), Arc::clone(&app))])),
-            connections: Arc::default(),
-            connections_refused: Default::default(),
-            peer_sessions: Arc::default(),
-            export_streams: Arc::default(),
-            // A resumed client may still use an ID from an earlier primary.
-            last_client: AtomicU64::new(now() * 1_000),
-            hurries: AtomicBool::new(false),
-        });
-        Self { shared, app }
+        // A resumed client may still use an ID from an earlier primary.
+        let (last_client, users) = (AtomicU64::new(now() * 1_000), parking_lot::Mutex::default());
+        Self { app: app.to_owned(), state: Mutex::new(state), users, last_client }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let (time, mut state) = (now(), self.state.lock().unwrap_or_else(PoisonError::into_inner));
+        state.begin(time);
+        state
+    }
+
+    /// Accesses the key space between two commands, transactions or scripts. Returns `None` after
+    /// a command has panicked, because its effects may be incomplete.
+    pub fn access<R>(&self, access: impl FnOnce(&mut State) -> R) -> Option<R> {
+        let mut state = self.lock();
+        (!self.state.is_poisoned()).then(|| access(&mut state))
     }
 
     /// Runs the session of a client, until `pipe` is closed. It has yet to log in, unless it
@@ -71,40 +88,52 @@ impl Primary {
         resume: Option<(Checkpoint, Labels)>,
         pipe: DuplexStream,
     ) {
-        self.shared.users.store(users);
-        let directory = Arc::clone(&self.shared.directories.borrow().near);
-        let mut session = Session::new(self.shared.next_client(), from, directory);
-        session.resumable = Some(Resumable::new(connection, progress));
+        *self.users.lock() = users;
+        let id = self.last_client.fetch_add(1, Ordering::Relaxed) + 1;
+        let Client(_, session) = &mut Client(self, Session::new(id, from));
+        session.make_resumable(connection, progress);
+        let mut killed = session.on_kill();
         if let Some((checkpoint, labels)) = resume {
             session.restore(checkpoint, labels);
-            session.enter(Arc::clone(&self.app));
+            session.enter(&self.app, &mut self.lock());
         }
-        Box::pin(connection::serve(Arc::clone(&self.shared), session, Stream::Pipe(pipe))).await;
-    }
-
-    /// Accesses the store between two commands, transactions or scripts. Returns `None` after a
-    /// command has panicked, because its effects may be incomplete.
-    pub fn access<R>(&self, access: impl FnOnce(&mut Store, &mut Durable) -> R) -> Option<R> {
-        let state = &mut *self.app.lock();
-        let durable = state.durable.get_or_insert_default();
-        let changes = state.scripts.changes.get_or_insert_default();
-        if matches!(changes.first(), Some(ScriptChange::Flushed)) {
-            durable.scripts.clear();
+        tokio::select! {
+            biased;
+            Some(()) = killed.recv() => {}
+            result = Box::pin(self.run(session, pipe)) => if let Err(error) = result {
+                tracing::debug!(%error, "a session was closed");
+            }
         }
-        durable.scripts.append(changes);
-        (!self.app.is_poisoned()).then(|| access(&mut state.store, durable))
     }
 
-    /// Removes some expired keys. Returns whether more work is due.
-    pub fn tend(&self) -> bool {
-        let mut state = self.app.lock();
-        let has_more = state.store.tend(now());
-        state.tell_of_changes();
-        state.sample_memory();
-        has_more
-    }
-
-    pub fn figures(&self) -> AppFigures {
-        self.app.figures(&self.app.name)
+    async fn run(&self, session: &mut Session, pipe: DuplexStream) -> io::Result<()> {
+        let mut client = Connection::new(pipe, LOGIN_TIMEOUT, SLOW_CLIENT_TIMEOUT);
+        let mut is_open = true;
+        while is_open {
+            let step = {
+                let mut state = session.user.is_some().then(|| self.lock());
+                session.process(&mut client.input, state.as_deref_mut())
+            };
+            match step {
+                Step::Read => is_open = client.receive::<()>(session, None).await?,
+                Step::Subscribed => {}
+                Step::Again | Step::Later => {
+                    client.send_if_full(session).await?;
+                    tokio::task::yield_now().await;
+                }
+                Step::Wait(waiting) => {
+                    let give_up = |number| self.lock().give_up(number);
+                    is_open =
+                        client.wait(session, waiting, give_up, std::future::pending()).await?;
+                }
+                Step::Login(login) => {
+                    let users = Arc::clone(&self.users.lock());
+                    let user = find_user(users, &login).await.filter(|user| *user == self.app);
+                    session.logged_in(login, user.as_deref().zip(Some(&mut *self.lock())));
+                }
+                Step::Close => return client.send_replies(session, None).await,
+            }
+        }
+        Ok(())
     }
 }

@@ -5,10 +5,11 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_net::{Stream, serve_on};
 use rung_proto::{NodeId, encoding};
 use rung_resp::{Checkpoint, Labels};
@@ -18,11 +19,12 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use crate::link::{ACCEPTED, Frame, Header, Outcome, Purpose, Unanswered};
+use crate::login::authenticate;
 use crate::pending::Pending;
+use crate::primary::{LOGIN_TIMEOUT, SLOW_CLIENT_TIMEOUT};
 use crate::server::Shared;
-use crate::term::{MIN_READ_BYTES, PIPE_BYTES, SLOW_CLIENT_TIMEOUT, lock, read};
+use crate::term::{MIN_READ_BYTES, PIPE_BYTES, read};
 
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client waits for a primary.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,7 +36,7 @@ const QUICK_FAILURE: Duration = Duration::from_secs(6);
 const NO_PRIMARY: &[u8] = b"-LOADING no primary is available; see `ctl redis show`\r\n";
 
 pub async fn serve(shared: &Arc<Shared>, mut client: TcpStream) -> io::Result<()> {
-    let login = rung_resp::authenticate(&mut client, || shared.users());
+    let login = authenticate(&mut client, || shared.users());
     let Some((app, requests)) = timeout(LOGIN_TIMEOUT, login).await?? else { return Ok(()) };
     let (runtime, sequence) = (shared.runtime_of(&app), shared.sequence_of(&app));
     let relay = Relay { shared: Arc::clone(shared), app, sequence };
@@ -78,7 +80,7 @@ impl Relay {
                 // A resumed client may not be waiting for a reply.
                 return client.write_all(if resume.is_none() { NO_PRIMARY } else { b"" }).await;
             };
-            let (began, pending) = (Instant::now(), Mutex::default());
+            let (began, pending) = (Instant::now(), Mutex::new(Pending::default()));
             let mut received = resume.map_or_else(Received::default, |(checkpoint, labels)| {
                 let checkpoint = Some((Checkpoint { input: 0, ..checkpoint }, 0));
                 Received { output: 0, checkpoint, labels }
@@ -87,12 +89,12 @@ impl Relay {
             if !self.transfer(&mut client, session, &pending, &mut received).await? {
                 break;
             }
-            let is_unanswered = received.output == 0 && !lock(&pending).is_empty();
+            let is_unanswered = received.output == 0 && !pending.lock().is_empty();
             failed_links =
                 if is_unanswered && began.elapsed() < QUICK_FAILURE { failed_links + 1 } else { 0 };
             let recovered = self.recover(&mut client, connection, &pending, &mut received).await?;
             let Some(checkpoint) = received.resume_point().filter(|_| recovered) else { break };
-            let pending = std::mem::take(&mut *lock(&pending));
+            let pending = std::mem::take(&mut *pending.lock());
             let Some(unanswered) = pending.into_requests(checkpoint.input) else { break };
             (requests, resume) = (unanswered, Some((checkpoint, received.labels)));
         }
@@ -164,7 +166,7 @@ impl Relay {
         let mut has_left = false;
         let requests = async {
             while !has_left {
-                lock(pending).push(&buffer, self.sequence.load(Ordering::Relaxed));
+                pending.lock().push(&buffer, self.sequence.load(Ordering::Relaxed));
                 if to_primary.write_all(&buffer).await.is_err() {
                     // A broken link also ends the replies.
                     return std::future::pending().await;
@@ -196,7 +198,7 @@ impl Relay {
     ) -> io::Result<bool> {
         for _ in 0..MAX_FAILED_LINKS {
             let input = received.checkpoint.map_or(0, |(checkpoint, _)| checkpoint.input);
-            let (output, sent_after) = (received.output, lock(pending).sent_after());
+            let (output, sent_after) = (received.output, pending.lock().sent_after());
             let from = Unanswered { connection, input, output, sent_after };
             let Some(link) = self.connect(|| Purpose::Recover(from)).await else { break };
             let is_last = |outcome| outcome != Outcome::Continues;
@@ -239,7 +241,7 @@ impl Relay {
                 }
                 if let Outcome::Checkpoint(checkpoint) = outcome {
                     received.checkpoint = Some((checkpoint, received.output));
-                    lock(pending).answered(checkpoint.input);
+                    pending.lock().answered(checkpoint.input);
                 }
                 if is_last(outcome) {
                     return Ok(Some(outcome));

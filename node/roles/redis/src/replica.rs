@@ -1,14 +1,15 @@
 //! One replica of an app's key space, which follows the log or leads.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rung_api::backlog::{Layout, Sample};
 use rung_api::soft::RedisStatus;
 use rung_heap::StoreSize;
 use rung_journal::{JournalError, Limits, Writer};
-use rung_resp::Primary;
+use rung_resp::State;
 use rung_runtime::ChildSpec;
 use rung_shard::{Shard, ShardError};
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ use crate::ReplicaError;
 use crate::backlog::{BacklogError, Database};
 use crate::follower::Follower;
 use crate::leader::Leader;
+use crate::primary::Primary;
 use crate::term::Term;
 
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -106,7 +108,7 @@ impl Replica {
 
     /// It does not wait for a command that is running.
     pub fn status(&self) -> RedisStatus {
-        self.0.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.status.lock().clone()
     }
 
     /// Counts a worker's jobs, if this replica is the primary. Blocks while a command runs.
@@ -118,8 +120,9 @@ impl Replica {
         now_ms: u64,
     ) -> Option<Result<Sample, BacklogError>> {
         let term = self.0.term.borrow().clone()?;
-        term.primary
-            .access(|store, _| Database { store, number: database, now_ms }.measure(worker, layout))
+        term.primary.access(|State { store, .. }| {
+            Database { store, number: database, now_ms }.measure(worker, layout)
+        })
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -127,7 +130,7 @@ impl Replica {
     }
 
     pub(crate) fn report(&self, change: impl FnOnce(&mut RedisStatus)) {
-        let mut status = self.0.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut status = self.0.status.lock();
         change(&mut status);
         self.0.size.set(status.bytes as usize);
     }

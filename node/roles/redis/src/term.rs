@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rung_net::Stream;
-use rung_resp::{Checkpoint, Labels, Primary, SessionProgress};
+use rung_resp::{Checkpoint, Labels, SessionProgress};
 use rung_runtime::Activity;
 use rung_scram::Users;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -15,6 +16,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::link::{Frame, MAX_OUTPUT_BYTES, Outcome, Unanswered};
+use crate::primary::{Primary, SLOW_CLIENT_TIMEOUT};
 use crate::receipts::Receipts;
 
 /// The buffer between a connection and its session, in each direction.
@@ -22,7 +24,6 @@ pub const PIPE_BYTES: usize = MAX_OUTPUT_BYTES;
 pub const MIN_READ_BYTES: usize = 2 << 10;
 /// Connections stop reading requests while more effects than this await their commit.
 const MAX_PENDING_BYTES: usize = 4 << 20;
-pub const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a session may take to notice that its connection is closed.
 const SESSION_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -43,10 +44,6 @@ pub struct Term {
     activity: Activity,
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Term {
     pub fn new(primary: Primary, receipts: Receipts, activity: Activity) -> Self {
         Self {
@@ -61,27 +58,27 @@ impl Term {
 
     /// Must be called before the round's effects are taken.
     pub fn take_waiters(&self, into: &mut Vec<Waiter>) {
-        if let Some(waiters) = &mut *lock(&self.waiters) {
+        if let Some(waiters) = &mut *self.waiters.lock() {
             into.append(waiters);
         }
     }
 
     pub fn receipts(&self) -> MutexGuard<'_, Receipts> {
-        lock(&self.receipts)
+        self.receipts.lock()
     }
 
     /// Interrupts every session. Output that no round has released is dropped; the relay learns
     /// from the next primary what became of it.
     pub fn close(&self) {
-        *lock(&self.waiters) = None;
-        lock(&self.sessions).values().for_each(|stop| stop.send_replace(()));
+        *self.waiters.lock() = None;
+        self.sessions.lock().values().for_each(|stop| stop.send_replace(()));
     }
 
     /// Waits until everything executed so far is committed, and known to be the newest state.
     async fn barrier(&self) -> io::Result<()> {
         let closed = || io::Error::other("this replica is no longer the primary");
         let (waiter, released) = oneshot::channel();
-        lock(&self.waiters).as_mut().ok_or_else(closed)?.push(waiter);
+        self.waiters.lock().as_mut().ok_or_else(closed)?.push(waiter);
         self.wake.notify_one();
         released.await.map_err(|_| closed())
     }
@@ -94,8 +91,8 @@ impl Term {
         link: &mut Stream,
     ) {
         let (stop, stopped) = watch::channel(());
-        lock(&self.sessions).insert(connection, stop);
-        if lock(&self.waiters).is_some() {
+        self.sessions.lock().insert(connection, stop);
+        if self.waiters.lock().is_some() {
             let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
             let progress = SessionProgress::default();
             let id = (connection, progress.clone());
@@ -113,13 +110,13 @@ impl Term {
                 tracing::debug!(%error, "a connection was closed");
             }
         }
-        lock(&self.sessions).remove(&connection);
+        self.sessions.lock().remove(&connection);
     }
 
     /// Sends the committed output that an interrupted session's client has not received. That
     /// session executes nothing afterwards.
     pub async fn recover(&self, from: Unanswered, link: &mut Stream) -> io::Result<()> {
-        let session = lock(&self.sessions).get(&from.connection).cloned();
+        let session = self.sessions.lock().get(&from.connection).cloned();
         if let Some(stop) = session {
             stop.send_replace(());
             stop.closed().await;
@@ -164,7 +161,7 @@ impl Term {
     ) -> io::Result<()> {
         let mut buffer = Vec::new();
         while matches!(read(&mut client, &mut buffer).await, Ok(1..)) {
-            if self.primary.access(|store, _| store.effect_bytes()) > Some(MAX_PENDING_BYTES) {
+            if self.primary.access(|state| state.store.effect_bytes()) > Some(MAX_PENDING_BYTES) {
                 self.barrier().await?;
             }
             session.write_all(&buffer).await?;

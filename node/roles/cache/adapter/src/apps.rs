@@ -2,9 +2,9 @@
 
 use rung_bundle::{Cache, CacheScope, Eviction};
 use rung_cache::Policy;
+use rung_cache_server::{AppRecord, Scope};
 use rung_control_plane::State;
 use rung_proto::NodeId;
-use rung_resp::{AppRecord, Scope};
 
 /// The memory for all caches on this node. The default is half of the machine's.
 fn memory_for_all(me: NodeId, state: &State) -> u64 {

@@ -19,12 +19,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_admin::{Answer, RoleRequest};
 use rung_api::{Finding, Severity};
+use rung_cache_server::{CODE_REFUSED, Server};
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::{STREAM_CACHE, service};
 use rung_host::machine::limits::{Usage, store_usage};
 use rung_host::{Host, MEMCACHED_PORT, NodeRole, Port, PortSpec, finding};
 use rung_proto::{Failure, Role};
-use rung_resp::{CODE_REFUSED, Server};
 use rung_runtime::{ChildSpec, TaskSet};
 
 const REDIS_PORT: PortSpec = PortSpec::loopback(6379);

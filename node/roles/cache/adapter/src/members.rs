@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rung_bundle::Eviction;
+use rung_cache_server::{Directories, Directory, Member};
 use rung_control_plane::state::Pin;
 use rung_control_plane::{State, View};
 use rung_proto::{Epoch, NodeId, Role};
-use rung_resp::{Directories, Directory, Member};
 
 use crate::slots::HANDOVER_SINCE;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use rung_cache_server::{Scope, Tell};
 use rung_host::Host;
 use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, encoding};
-use rung_resp::{Scope, Tell};
 use rung_runtime::ServiceHandler;
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 use serde::{Deserialize, Serialize};

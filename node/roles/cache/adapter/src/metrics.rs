@@ -1,7 +1,7 @@
 //! What apps have in the cache here, and what was done for their clients.
 
 use rung_admin::prometheus::{counter, gauge};
-use rung_resp::{AppFigures, Server};
+use rung_cache_server::{AppFigures, Server};
 
 type Figure = fn(&AppFigures) -> u64;
 

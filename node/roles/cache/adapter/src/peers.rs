@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use rung_cache_server::{Peer, Peers};
 use rung_host::Host;
 use rung_proto::NodeId;
-use rung_resp::{Peer, Peers};
 
 use crate::members;
 

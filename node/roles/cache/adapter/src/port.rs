@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_api::soft::CacheStatus;
+use rung_cache_server::{AppFigures, Limits, Server, ServerConfig, ServerError};
 use rung_control_plane::state::AppRecord;
 use rung_host::cluster::protocol::STREAM_CACHE;
 use rung_host::cluster::soft_state::Urgency;
 use rung_host::machine::limits::NodeLimits;
 use rung_proto::Role;
-use rung_resp::{AppFigures, Limits, Server, ServerConfig, ServerError};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 
 use crate::peers::ClusterPeers;

@@ -9,10 +9,10 @@ use rung_admin::{RoleRequest, Verb};
 use rung_api::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,
 };
+use rung_cache_server::{Answer, Server, TopKey, slot};
 use rung_control_plane::{State, View};
 use rung_host::handle::role::{json, unknown_request};
 use rung_proto::{Code, Failure, Role};
-use rung_resp::{Answer, Server, TopKey, slot};
 
 use crate::{CacheRole, members};
 

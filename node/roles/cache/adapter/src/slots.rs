@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rung_cache_server::Server;
 use rung_control_plane::State;
 use rung_proto::Role;
-use rung_resp::Server;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use tokio::task::{AbortHandle, JoinError};
 

@@ -5,16 +5,14 @@
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 
 use rung_cache::{Expiry, Hash, Key, List, Object, Set, SortedSet, Text, Value};
+use rung_resp::table::{Run, Spec, key_places};
+use rung_resp::{Args, DATABASES, OwnArgs, integer, rdb};
 
 use crate::app::State;
-use crate::commands::keys::DATABASES;
 use crate::directory::Directory;
-use crate::number::integer;
-use crate::rdb;
-use crate::request::{Args, OwnArgs};
-use crate::table::{Run, Spec, key_places};
 
 /// What a node says with a key that it gives away. No client can say it.
 pub const WORD: &[u8] = b"rung.moved";
@@ -24,6 +22,7 @@ const PATIENCE: u64 = 60_000;
 const MOST: usize = 1 << 20;
 
 /// See the [module](self).
+#[derive(Default)]
 pub struct Arrivals {
     /// By which nodes had the keys before: [`Directory::number`].
     from: Vec<u64>,
@@ -37,54 +36,58 @@ impl Arrivals {
     fn hash(&self, database: u8, name: &[u8]) -> u64 {
         self.hasher.hash_one((database, name))
     }
+
+    /// Notes what a command changes. Returns whether keys are still expected.
+    fn note_written(&mut self, spec: &Spec, args: Args, database: u8, now: u64) -> bool {
+        let places = key_places(spec, args);
+        let is_over = now > self.until || self.written.len() > MOST;
+        // Such as FLUSHALL. What a script writes it says itself.
+        if is_over || places.is_empty() && !matches!(spec.run, Run::Script) {
+            return false;
+        }
+        for place in places {
+            self.written.insert(self.hash(database, args.at(place)));
+        }
+        true
+    }
 }
 
 impl State {
     /// Other keys belong here from now on than before. Those who had them may send them.
     pub fn expect(&mut self, before: &Directory, now: &Directory) {
-        let until = self.store.now() + PATIENCE;
-        let arrivals = self.arrivals.get_or_insert_with(|| Arrivals {
-            from: Vec::new(),
-            written: HashSet::new(),
-            hasher: RandomState::new(),
-            until,
-        });
-        arrivals.until = until;
+        let shared = Arc::clone(&self.arrivals);
+        self.keys.before_write = Some(Box::new(move |store, spec, args, database| {
+            shared.lock().take_if(|it| !it.note_written(spec, args, database, store.now()));
+            Ok(())
+        }));
+        let mut arrivals = self.arrivals.lock();
+        let arrivals = arrivals.get_or_insert_default();
+        arrivals.until = self.keys.store.now() + PATIENCE;
         // A node that has just begun does not know what was before.
         arrivals.from.extend([before.number(), now.number_without_here()]);
     }
 
-    /// Notes what a command changes while keys are on their way.
-    pub fn note_written(&mut self, spec: &Spec, args: Args, database: u8) {
-        let now = self.store.now();
-        let Some(arrivals) = &mut self.arrivals else { return };
-        let places = key_places(spec, args);
-        let is_over = now > arrivals.until || arrivals.written.len() > MOST;
-        // Such as FLUSHALL. What a script writes it says itself.
-        if is_over || places.is_empty() && !matches!(spec.run, Run::Script) {
-            self.arrivals = None;
-            return;
-        }
-        for place in places {
-            let written = arrivals.hash(database, args.at(place));
-            arrivals.written.insert(written);
-        }
+    pub fn forget_arrivals(&mut self) {
+        (self.arrivals, self.keys.before_write) = Default::default();
     }
 
     /// Takes a key over that another node has sent, if it has nothing newer.
     pub fn take_over(&mut self, args: Args) -> bool {
         let Some(moved) = Moved::read(args) else { return false };
-        let (now, key) = (self.store.now(), Key::new(moved.database, moved.name));
-        let Some(arrivals) = &mut self.arrivals else { return false };
+        let (now, key) = (self.keys.store.now(), Key::new(moved.database, moved.name));
+        let mut guard = self.arrivals.lock();
+        let Some(arrivals) = &mut *guard else { return false };
         let is_expected = now <= arrivals.until && arrivals.from.contains(&moved.from);
         let is_old = arrivals.written.contains(&arrivals.hash(moved.database, moved.name));
-        let has_room = args.bytes() <= self.store.longest();
-        if !is_expected || is_old || !has_room || self.store.peek(key).is_some() {
+        let has_room = args.bytes() <= self.keys.store.longest();
+        if !is_expected || is_old || !has_room || self.keys.store.peek(key).is_some() {
             return false;
         }
         arrivals.until = now + PATIENCE;
-        self.store.put_back(key, moved.object, moved.expiry);
-        self.tell_of_changes();
+        // The blocked commands that this key wakes run the write hook.
+        drop(guard);
+        self.keys.store.put_back(key, moved.object, moved.expiry);
+        self.keys.tell_of_changes();
         true
     }
 }
@@ -100,9 +103,8 @@ pub struct Moved<'a> {
 
 /// Says that a key was moved here.
 pub fn say(from: u64, key: Key, object: &Object, expiry: Expiry) -> OwnArgs {
-    let mut args = OwnArgs::default();
+    let mut args = OwnArgs::of([WORD]);
     let number = |number: u64| number.to_string().into_bytes();
-    args.push(WORD);
     args.push(&number(from));
     args.push(&number(key.database.into()));
     args.push(key.name);

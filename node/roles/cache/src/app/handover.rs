@@ -1,26 +1,15 @@
-//! Moves slots between nodes so that each key is on one node, and only that node serves it.
-//!
-//! The directory names the owner of a slot. A new owner does not serve the slot until every
-//! other node has confirmed that it uses the same directory, and so has stopped serving it.
-//! The owner then pulls the keys ([`import`]) from the nodes that have some ([`export`]).
-//! `DESIGN.md` explains why this holds under any sequence of changes.
-
-mod batch;
-pub mod export;
-pub mod import;
-mod messages;
+//! Which slots of an app this node serves, and which are still to arrive or to leave.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use rung_proto::NodeId;
+use rung_resp::table::{self, Run, Spec};
+use rung_resp::{Args, Partition, slot};
 use tokio::sync::watch;
 
 use crate::app::State;
-use crate::directory::{Directory, slot};
-use crate::request::Args;
-use crate::slots::Slots;
-use crate::table::{self, Run, Spec};
+use crate::directory::{Directory, Slots};
 
 /// Bytes of key names that are fetched on demand during one import. Beyond this, commands wait
 /// for the import to finish.
@@ -32,28 +21,28 @@ const NAME_OVERHEAD: usize = 48;
 #[derive(Default)]
 pub struct Handover {
     /// Owned slots whose keys are all here.
-    ready: Slots,
+    pub ready: Slots,
     /// Slots of which this node may have keys, whether or not it still owns them.
-    present: Slots,
+    pub present: Slots,
     /// The import for the current directory has not finished.
-    is_importing: bool,
+    pub is_importing: bool,
     /// Some of the present slots belong to other nodes.
-    is_exporting: bool,
+    pub is_exporting: bool,
     /// The control index of the last directory under which this node was cleared to serve.
-    valid_since: u64,
+    pub valid_since: u64,
     /// Nodes that an owner could not reach, with the control index at that time. Keys that
     /// they had until then are stale.
-    fences: BTreeMap<NodeId, u64>,
+    pub fences: BTreeMap<NodeId, u64>,
     /// Nodes of another data center whose keys this one takes over, with their `valid_since`.
-    remote_sources: BTreeSet<(NodeId, u64)>,
+    pub remote_sources: BTreeSet<(NodeId, u64)>,
     /// Names that commands wait for, and names that no other node has any more.
-    wanted: HashSet<Box<[u8]>>,
-    fetched: HashSet<Box<[u8]>>,
+    pub wanted: HashSet<Box<[u8]>>,
+    pub fetched: HashSet<Box<[u8]>>,
     name_bytes: usize,
     /// The directory under which requested keys are in flight to this node.
-    pulling: Option<Arc<Directory>>,
-    has_task: bool,
-    progress: watch::Sender<()>,
+    pub pulling: Option<Arc<Directory>>,
+    pub has_task: bool,
+    pub progress: watch::Sender<()>,
 }
 
 impl Handover {
@@ -74,7 +63,7 @@ impl Handover {
         self.present = Slots::default();
     }
 
-    fn note_exports(&mut self, directory: &Directory) {
+    pub fn note_exports(&mut self, directory: &Directory) {
         self.is_exporting = !self.present.difference(directory.slots_here()).is_empty();
         self.progress.send_replace(());
     }
@@ -93,22 +82,21 @@ impl Handover {
 
 impl State {
     /// Switches to a versioned directory. From now on this node serves no slot that it lost.
-    pub fn adopt(&mut self, directory: Arc<Directory>) {
-        let before = std::mem::replace(&mut self.directory, Arc::clone(&directory));
+    pub fn adopt(&mut self, directory: &Arc<Directory>) {
+        let before = self.set_directory(directory);
         let index = directory.version().map_or(0, |version| version.index);
         let is_continuous = before.epoch_here() == directory.epoch_here();
-        let handover = &mut self.handover;
         if before.version().is_some() {
-            self.arrivals = None;
+            self.forget_arrivals();
         } else if is_continuous || directory.here().is_none() {
             // The cluster has just been upgraded, and the slots are where they were.
-            handover.ready = before.slots_here().clone();
-            handover.present = before.slots_here().clone();
-            handover.valid_since = index;
+            self.handover.ready = before.slots_here().clone();
+            self.handover.present = before.slots_here().clone();
+            self.handover.valid_since = index;
         } else {
-            self.store.clear_all();
+            self.keys.store.clear_all();
         }
-        let owned = directory.slots_here();
+        let (handover, owned) = (&mut self.handover, directory.slots_here());
         handover.ready =
             if is_continuous { handover.ready.intersection(owned) } else { Slots::default() };
         // The index can go back when a cluster is recovered.
@@ -116,10 +104,10 @@ impl State {
         handover.is_importing = directory.here().is_some() || !handover.present.is_empty();
         (handover.wanted, handover.fetched) = Default::default();
         handover.name_bytes = 0;
-        handover.note_exports(&directory);
+        handover.note_exports(directory);
         let ready = handover.ready.clone();
-        self.interrupt_waiters(|name| !ready.contains(slot(name)));
-        self.all_outdated();
+        self.keys.interrupt_waiters(|name| !ready.contains(slot(name)));
+        self.keys.all_outdated();
     }
 
     /// Whether this node has everything that its part of a command needs. Missing keys are

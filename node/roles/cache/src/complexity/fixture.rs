@@ -6,16 +6,12 @@ use rung_cache::stream::{Stream, StreamId};
 use rung_cache::{
     Collection, Config, Expiry, Hash, Key, List, Object, Policy, Set, SortedSet, Store, Text,
 };
+use rung_resp::{Input, Login, Mailbox, OwnArgs, Reply, Step, Waiter, now, rdb, table};
 use tokio::sync::oneshot;
 
-use crate::app::{App, State, now};
-use crate::channels::Mailbox;
+use crate::app::App;
 use crate::directory::Directory;
-use crate::reply::Reply;
-use crate::request::OwnArgs;
-use crate::session::{Input, Session, Step};
-use crate::waiters::Waiter;
-use crate::{Durable, rdb, table};
+use crate::session::Session;
 
 const CONFIG: Config = Config { limit: 1 << 30, policy: Policy::NoEviction, seed: 7 };
 /// A scan reads one table of the index, which has about this many keys in any large database.
@@ -23,8 +19,9 @@ const BASE_KEYS: u16 = 2000;
 
 pub struct Fixture {
     size: usize,
-    /// The cache and the primary.
-    servers: [(Arc<App>, Session); 2],
+    cache: (Arc<App>, Session),
+    /// The app provides only the lock: a primary's session has no routing.
+    primary: (Arc<App>, rung_resp::Session),
     replica: Store,
     _blocked: Vec<oneshot::Receiver<Vec<u8>>>,
 }
@@ -74,7 +71,11 @@ fn fill(store: &mut Store, members: &[String], values: &[(&str, Object)]) {
 }
 
 /// Adds a subscription to a new channel, and a client that is blocked on the list `jobs`.
-fn add_client(state: &mut State, id: u64, mailbox: &Mailbox) -> oneshot::Receiver<Vec<u8>> {
+fn add_client(
+    state: &mut rung_resp::State,
+    id: u64,
+    mailbox: &Mailbox,
+) -> oneshot::Receiver<Vec<u8>> {
     state.channels.listen(id, &id.to_le_bytes(), false, mailbox);
     let (spec, mut args) = (table::find(b"blpop").unwrap(), OwnArgs::default());
     ["BLPOP", "jobs", "0"].iter().for_each(|word| args.push(word.as_bytes()));
@@ -88,29 +89,34 @@ impl Fixture {
         let members: Vec<_> = (0..size).map(|number| format!("{number:06}")).collect();
         let (values, directory) = (values(&members), Arc::new(Directory::alone()));
         let (mailbox, mut blocked) = (Mailbox::new().0, Vec::new());
-        let servers = [false, true].map(|is_primary| {
+        let [cache, primary] = [(); 2].map(|()| {
             let app = App::new("app", CONFIG, Arc::new(|_, _, _| ()), Arc::clone(&directory));
             let mut state = app.lock();
-            fill(&mut state.store, &members, &values);
-            blocked.extend(
-                (2..).take(size.div_ceil(100)).map(|id| add_client(&mut state, id, &mailbox)),
-            );
-            if is_primary {
-                state.store.lead();
-                state.store.set_format(rung_proto::format::FORMAT);
-                state.durable = Some(Durable::default());
-            }
+            fill(&mut state.keys.store, &members, &values);
+            let clients = (2..).take(size.div_ceil(100));
+            blocked.extend(clients.map(|id| add_client(&mut state.keys, id, &mailbox)));
             drop(state);
-            let app = Arc::new(app);
-            let mut session = Session::new(1, String::new(), Arc::clone(&directory));
-            session.cluster = Some(([127, 0, 0, 1], 1).into());
-            session.enter(Arc::clone(&app));
-            (app, session)
+            Arc::new(app)
         });
+        let mut state = primary.lock();
+        state.keys.store.lead();
+        state.keys.store.set_format(rung_proto::format::FORMAT);
+        state.keys.partition = None;
+        state.keys.before_write = Some(Box::new(|store, _, _, _| {
+            assert!(store.effect_bytes() < store.config().limit);
+            Ok(())
+        }));
+        drop(state);
+        let mut routed = Session::new(1, String::new(), directory, Some(Arc::clone(&cache)));
+        let mut local = rung_resp::Session::new(1, String::new());
+        for (session, app) in [(&mut routed.local, &cache), (&mut local, &primary)] {
+            (session.user, session.cluster) = (None, Some(([127, 0, 0, 1], 1).into()));
+            session.enter("app", &mut app.lock().keys);
+        }
         let mut replica = Store::new(CONFIG, now());
         replica.follow();
         fill(&mut replica, &members, &values);
-        Self { size, servers, replica, _blocked: blocked }
+        Self { size, cache: (cache, routed), primary: (primary, local), replica, _blocked: blocked }
     }
 
     /// Runs a command, which must succeed, and returns the bytes that it logs.
@@ -119,7 +125,7 @@ impl Fixture {
         request.array(command.split(' ').count());
         command.split(' ').for_each(|word| request.bulk(&self.expand(word)));
         let logged = measured(self, &request.out);
-        for (_, session) in &mut self.servers {
+        for session in [&mut self.cache.1.local, &mut self.primary.1] {
             let reply = std::mem::take(&mut session.reply.out);
             let is_vacuous = ["-", "$-1", "*-1"].iter().any(|it| reply.starts_with(it.as_bytes()));
             assert!(!is_vacuous, "{command}: {}", reply.escape_ascii());
@@ -140,21 +146,38 @@ impl Fixture {
     }
 }
 
-#[inline(never)]
-pub fn measured(fixture: &mut Fixture, request: &[u8]) -> usize {
-    for (app, session) in &mut fixture.servers {
-        let mut input = Input::default();
-        input.buffer.extend_from_slice(request);
-        loop {
-            match session.process(&mut input) {
-                Step::Read | Step::Close => break,
-                Step::Login(login) => session.logged_in(login, Some(Arc::clone(app))),
-                Step::Again | Step::Later | Step::Subscribed => {}
-                _ => panic!("{} has blocked", request.escape_ascii()),
-            }
+/// Runs a request to its end. `process` handles the login that its previous step has requested.
+fn drive(request: &[u8], mut process: impl FnMut(&mut Input, Option<Login>) -> Step) {
+    let (mut input, mut login) = (Input::default(), None);
+    input.buffer.extend_from_slice(request);
+    loop {
+        match process(&mut input, login.take()) {
+            Step::Read | Step::Close => break,
+            Step::Login(attempt) => login = Some(attempt),
+            Step::Again | Step::Later | Step::Subscribed => {}
+            Step::Wait(_) => panic!("{} has blocked", request.escape_ascii()),
         }
     }
-    let effects = fixture.servers[1].0.lock().store.take_effects();
+}
+
+#[inline(never)]
+pub fn measured(fixture: &mut Fixture, request: &[u8]) -> usize {
+    let (app, session) = &mut fixture.cache;
+    drive(request, |input, login| {
+        if let Some(login) = login {
+            session.logged_in(login, Some(Arc::clone(app)));
+        }
+        session.process(input)
+    });
+    let (app, session) = &mut fixture.primary;
+    drive(request, |input, login| {
+        let state = &mut app.lock().keys;
+        if let Some(login) = login {
+            session.logged_in(login, Some(("app", &mut *state)));
+        }
+        session.process(input, session.user.is_some().then_some(state))
+    });
+    let effects = app.lock().keys.store.take_effects();
     fixture.replica.apply(&effects, false).unwrap();
     effects.len()
 }

@@ -7,17 +7,16 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use rung_net::Stream;
-use rung_proto::{NodeId, encoding};
+use rung_resp::{Transport, frames};
 use rung_transport::Traffic;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use crate::app::Shared;
 use crate::directory::Member;
-use crate::errands::{Errands, Part};
-use crate::frames;
 use crate::mux::dial;
-use crate::server::Shared;
+use crate::peers::Header;
 use crate::session::Session;
+use crate::session::errands::{Errands, Part};
 use crate::socket::Socket;
 
 /// Opening a stream takes no longer.
@@ -31,37 +30,6 @@ const RETAINED: usize = 256 * 1024;
 pub const KEEPALIVE: &[u8] = b"?\r\n";
 /// How often a node that has lost the role is checked for failure while a reply is due.
 const POLL: Duration = Duration::from_millis(20);
-
-/// What a stream carries, other than commands. Used from format 8 on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Purpose {
-    Handover,
-    Subscribers,
-    /// The multiplexed sessions of many clients, from format 14 on.
-    Sessions,
-}
-
-/// What a stream begins with.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Header {
-    pub app: String,
-    /// Since when the node that is asked has its keys.
-    pub epoch: u64,
-    /// The version in which it replies.
-    pub protocol: u8,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub purpose: Option<Purpose>,
-    /// The node and the ID of the client whose commands follow, for CLIENT UNBLOCK.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client: Option<(NodeId, u64)>,
-}
-
-impl Header {
-    pub fn read(bytes: &[u8]) -> Option<Self> {
-        encoding::decode(bytes).ok()
-    }
-}
 
 struct Link {
     stream: Socket,
@@ -87,24 +55,29 @@ impl Links {
     /// Opens a stream to a node that answers. One that has died a moment ago is sent nothing of
     /// which nobody would know whether it was done.
     pub async fn open(&mut self, session: &Session, member: Member) -> io::Result<()> {
-        let (Some(peers), Some(app)) = (&self.shared.peers, &session.app) else {
+        let (Some(peers), Some(app)) = (&self.shared.network.peers, &session.app) else {
             return Err(gone("cannot be reached without a mesh"));
         };
-        let protocol = session.reply.protocol;
-        let (app, client) = (app.name.clone(), Some((session.directory.local(), session.id)));
+        let protocol = session.local.reply.protocol;
+        let (app, client) = (app.name.clone(), Some((session.directory.local(), session.local.id)));
         let header = Header { app, epoch: member.epoch, protocol, purpose: None, client };
         let mut input = BytesMut::new();
         let answers = async {
             let mut stream = if peers.format() >= dial::SINCE_FORMAT {
-                Socket::Channel(dial::open(&self.shared, member.node, &header)?)
+                Socket::Channel(self.shared.dialed.open(
+                    &self.shared.network,
+                    member.node,
+                    &header,
+                )?)
             } else {
                 let traffic = Traffic::sessions(&header.app);
-                let stream = self.shared.open_with(traffic, member.node, &header, OPEN).await?;
+                let stream =
+                    self.shared.network.open_with(traffic, member.node, &header, OPEN).await?;
                 Socket::Stream(Stream::Mesh(stream))
             };
             stream.write_all(PING, None).await?;
             while frames::end(&input, 0).is_none() {
-                if stream.read_buf(&mut input).await? == 0 {
+                if stream.receive(&mut input).await? == 0 {
                     return Err(gone("closed the stream"));
                 }
             }
@@ -140,11 +113,8 @@ impl Links {
                 continue;
             }
             let link = self.all.get_mut(member).ok_or_else(|| gone("is not connected"))?;
-            let sent = link.stream.try_write(&outbox.bytes)?;
-            if sent < outbox.bytes.len() {
-                let rest = link.stream.write_all(&outbox.bytes[sent..], Some(&mut link.input));
-                timeout(self.shared.limits.peer, rest).await??;
-            }
+            let limit = self.shared.limits.peer;
+            link.stream.write_within(&outbox.bytes, Some(&mut link.input), limit).await?;
             outbox.bytes.clear();
             outbox.bytes.shrink_to(RETAINED);
         }
@@ -198,7 +168,7 @@ impl Links {
             let has_left = !directories.borrow_and_update().has(member);
             tokio::select! {
                 biased;
-                read = link.stream.read_buf(&mut link.input) => {
+                read = link.stream.receive(&mut link.input) => {
                     if read? == 0 {
                         return Err(gone("closed the stream"));
                     }
@@ -206,7 +176,7 @@ impl Links {
                 Ok(()) = directories.changed() => {}
                 // A node that has left still replies, unless it has died or cannot relay.
                 () = async { tokio::time::sleep(POLL).await }, if has_left => {
-                    if outbox.version.is_none() || self.shared.is_down(member.node) {
+                    if outbox.version.is_none() || self.shared.network.is_down(member.node) {
                         return Err(gone("is no longer a cache member"));
                     }
                 }

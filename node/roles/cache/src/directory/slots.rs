@@ -1,6 +1,6 @@
 //! Sets of slots.
 
-use crate::directory::SLOTS;
+use rung_resp::SLOTS;
 
 /// A set of slots, one bit each.
 #[derive(Clone, PartialEq, Eq, Debug)]

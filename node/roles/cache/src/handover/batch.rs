@@ -2,9 +2,9 @@
 //! words.
 
 use rung_cache::{Expiry, Key, Object};
+use rung_resp::{Args, Span};
 
-use crate::arrivals::{self, Moved};
-use crate::request::{Args, Span};
+use crate::app::arrivals::{self, Moved};
 
 pub fn push(batch: &mut Vec<u8>, key: Key, object: &Object, expiry: Expiry) {
     let words = arrivals::say(0, key, object, expiry);

@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rung_cache::{Key, Kind};
+use rung_resp::{DATABASES, OwnKey, slot};
 use rung_transport::MeshStream;
 use tokio::time::timeout;
 
 use super::batch;
 use super::messages::{Keys, Pull, Request, Response, Status};
-use crate::app::{OwnKey, State};
-use crate::commands::keys::DATABASES;
-use crate::directory::{Scope, slot};
+use crate::app::{Shared, State};
+use crate::directory::{Scope, Slots};
 use crate::peers;
-use crate::server::Shared;
-use crate::slots::Slots;
 
 /// Bounds of one batch, which is assembled under the app's lock.
 const BATCH_KEYS: usize = 1024;
@@ -59,7 +57,7 @@ impl State {
             Some(pull) => Response::Keys(self.take_keys(pull, &slots)),
             None => Response::Status(Status {
                 has_slots: !slots.is_empty(),
-                has_keys: !self.store.is_empty(),
+                has_keys: !self.keys.store.is_empty(),
                 valid_since: handover.valid_since,
                 fences: handover.fences.iter().map(|(node, index)| (*node, *index)).collect(),
                 remote_sources: handover.remote_sources.iter().copied().collect(),
@@ -68,12 +66,12 @@ impl State {
     }
 
     fn take_keys(&mut self, pull: &Pull, slots: &Slots) -> Keys {
-        let (scanned, mut cursor) = self.store.scan(pull.cursor, BATCH_KEYS);
+        let (scanned, mut cursor) = self.keys.store.scan(pull.cursor, BATCH_KEYS);
         let scanned = scanned.filter(|key| slots.contains(slot(key.name)));
         let scanned: Vec<OwnKey> = scanned.map(|key| (key.database, key.name.into())).collect();
         let (mut batch, mut lost_streams) = (Vec::new(), 0);
         let mut take = |key: Key| {
-            match self.store.take(key).filter(|_| !pull.discard) {
+            match self.keys.store.take(key).filter(|_| !pull.discard) {
                 Some((object, _)) if object.kind() == Kind::Stream && !pull.reads_streams => {
                     lost_streams += 1;
                 }
@@ -95,11 +93,11 @@ impl State {
                 "a node of an older version took over slots with streams"
             );
         }
-        self.tell_of_changes();
+        self.keys.tell_of_changes();
         let mut scripts = Vec::new();
         if cursor.is_none() {
             self.handover.present = self.handover.present.difference(slots);
-            let sources = self.scripts.sources().filter(|_| !pull.discard);
+            let sources = self.keys.scripts.sources().filter(|_| !pull.discard);
             scripts.extend(sources.map(Bytes::copy_from_slice));
         }
         self.handover.note_exports(&self.directory);
@@ -122,17 +120,17 @@ mod tests {
             let config = Config { limit: 1 << 20, policy: Policy::Default, seed: 1 };
             let app = App::new("app", config, Arc::new(|_, _, _| ()), Arc::new(Directory::alone()));
             let mut state = app.lock();
-            state.store.put_object(
+            state.keys.store.put_object(
                 Key::new(0, b"a"),
                 Stream::default().into_object(),
                 Expiry::Never,
             );
-            state.store.set(Key::new(0, b"b"), b"value", Expiry::Never);
+            state.keys.store.set(Key::new(0, b"b"), b"value", Expiry::Never);
             let pull = Pull { names: Vec::new(), cursor: 0, discard: false, reads_streams };
             let keys = state.take_keys(&pull, Directory::alone().slots_here());
             let mut received = 0;
             assert!(batch::read(&keys.batch, |_| received += 1).is_some());
-            assert!(received == expected && state.store.is_empty());
+            assert!(received == expected && state.keys.store.is_empty());
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rung_cache::Key;
 use rung_proto::NodeId;
+use rung_resp::slot;
 use rung_transport::{MeshStream, abort_code};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -16,12 +17,9 @@ use tracing::Instrument;
 
 use super::batch;
 use super::messages::{Keys, Pull, Request, Response, Status};
-use crate::app::{App, State};
-use crate::directory::{Directory, Scope, Version};
-use crate::links::Purpose;
-use crate::peers;
-use crate::server::{CODE_REFUSED, Shared};
-use crate::slots::Slots;
+use crate::app::{App, Shared, State};
+use crate::directory::{Directory, Scope, Slots, Version};
+use crate::peers::{self, CODE_REFUSED, Purpose};
 
 /// How long a node without the role may fail to respond before its keys count as lost.
 const FENCE_AFTER: Duration = Duration::from_secs(5);
@@ -143,7 +141,7 @@ impl Import {
     async fn barrier(self: &Arc<Self>) -> Result<Vec<(Source, Option<Status>)>, Superseded> {
         let everywhere = Arc::clone(&self.shared.directories.borrow().everywhere);
         let mut calls = JoinSet::new();
-        for peers::Peer { node, remote_dc, .. } in self.shared.all_peers() {
+        for peers::Peer { node, remote_dc, .. } in self.shared.network.all_peers() {
             let is_member = self.directory.has_node(node)
                 // It may still serve the app's previous home.
                 || self.scope == Scope::Everywhere && everywhere.has_node(node);
@@ -184,12 +182,12 @@ impl Import {
             }
         }
         if state.is_fenced(self.directory.local(), state.handover.valid_since) {
-            if !state.store.is_empty() {
+            if !state.keys.store.is_empty() {
                 tracing::warn!("dropping stale keys: other nodes took over without this one");
             }
-            state.store.clear_all();
+            state.keys.store.clear_all();
             state.handover.reset();
-            state.tell_of_changes();
+            state.keys.tell_of_changes();
         }
         state.handover.remote_sources = self.remote_sources(state, &reached);
         let sources = reached.into_iter().filter(|(_, status)| status.has_slots);
@@ -221,7 +219,7 @@ impl Import {
             let remote = reached.iter().filter(|(source, _)| source.remote_dc.is_some());
             remote.filter(|(_, status)| status.has_slots)
         };
-        let has_keys = !state.store.is_empty() || local().any(|(_, status)| status.has_keys);
+        let has_keys = !state.keys.store.is_empty() || local().any(|(_, status)| status.has_keys);
         let first_dc = remote().map(|(source, _)| &source.remote_dc).min();
         let has_begun = |id: &(NodeId, u64)| {
             state.handover.remote_sources.contains(id)
@@ -257,16 +255,16 @@ impl Import {
             return Err(Superseded);
         }
         let read = batch::read(&batch, |moved| {
-            if missing.contains(crate::slot(moved.name)) {
+            if missing.contains(slot(moved.name)) {
                 let key = Key::new(moved.database, moved.name);
-                state.store.put_back(key, moved.object, moved.expiry);
+                state.keys.store.put_back(key, moved.object, moved.expiry);
             }
         });
         if read.is_none() {
             tracing::error!(node = %source.node, "a node sent malformed keys, which are lost");
         }
-        scripts.iter().for_each(|script| _ = state.scripts.remember(script));
-        state.tell_of_changes();
+        scripts.iter().for_each(|script| _ = state.keys.scripts.remember(script));
+        state.keys.tell_of_changes();
         Ok(cursor.map(|cursor| Source { cursor, ..source }))
     }
 
@@ -286,14 +284,16 @@ impl Import {
         let (mut since, mut pause) = (Instant::now(), FIRST_RETRY);
         loop {
             self.update(|_| ())?;
-            if !source.is_member && (self.shared.is_down(node) || since.elapsed() >= FENCE_AFTER) {
+            if !source.is_member
+                && (self.shared.network.is_down(node) || since.elapsed() >= FENCE_AFTER)
+            {
                 return Ok(None);
             }
             let result = tokio::select! {
                 result = timeout(limit, self.exchange(source, &request)) => {
                     result.map_err(io::Error::from).flatten()
                 }
-                () = self.shared.until_down(node, POLL) => Err(io::Error::other("node is down")),
+                () = self.shared.network.until_down(node, POLL) => Err(io::Error::other("node is down")),
             };
             match result {
                 Ok(Response::Ahead) => since = Instant::now(),
@@ -314,7 +314,9 @@ impl Import {
     async fn exchange(&self, source: &mut Source, request: &Request) -> io::Result<Response> {
         let mut stream = match source.stream.take() {
             Some(stream) => stream,
-            None => self.shared.open(source.node, &self.app.name, Purpose::Handover).await?,
+            None => {
+                self.shared.network.open(source.node, &self.app.name, Purpose::Handover).await?
+            }
         };
         peers::send(&mut stream, request).await?;
         let response = peers::receive(&mut stream).await?;

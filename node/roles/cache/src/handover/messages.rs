@@ -49,7 +49,7 @@ pub struct Status {
     pub has_slots: bool,
     /// It has keys of any slot.
     pub has_keys: bool,
-    /// The fields of the same names in its [`Handover`](super::Handover).
+    /// The fields of the same names in its `Handover`.
     pub valid_since: u64,
     pub fences: Vec<(NodeId, u64)>,
     pub remote_sources: Vec<(NodeId, u64)>,

@@ -10,18 +10,15 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use rung_cache::{Expiry, Key, Object};
+use rung_resp::{OwnKey, Partition, frames, write_request};
 use rung_transport::{MeshStream, Traffic};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use crate::app::OwnKey;
-use crate::arrivals;
+use crate::app::{App, Shared, arrivals};
 use crate::directory::{Directory, Member};
-use crate::errands::Outbox;
-use crate::frames;
-use crate::links::Header;
-use crate::server::Shared;
+use crate::peers::Header;
 
 /// Bytes that are sent before their replies are awaited.
 const BATCH: usize = 256 * 1024;
@@ -60,7 +57,7 @@ impl Mover<'_> {
             return;
         }
         let said = arrivals::say(self.from, Key::new(*database, name), object, expiry);
-        Outbox::write(&mut link.waiting, said.args().from(0));
+        write_request(&mut link.waiting, said.args().from(0));
         link.keys += 1;
         if link.waiting.len() >= BATCH {
             self.flush(member);
@@ -94,6 +91,32 @@ impl Mover<'_> {
     }
 }
 
+/// Removes keys that other nodes have, and gives them to these, if there is a way.
+pub fn leave_to_others(app: &App, directory: &Directory, mut mover: Option<Mover>) {
+    let mut from = (!directory.is_all_here()).then_some(0);
+    // A step at a time, so that clients hardly notice.
+    while let Some(tag) = from {
+        let mut state = app.lock();
+        let (keys, next) = state.keys.store.scan(tag, 0);
+        let keys = keys.filter(|key| !directory.is_here(key.name));
+        let keys: Vec<OwnKey> = keys.map(|key| (key.database, key.name.into())).collect();
+        let taken = keys.into_iter().filter_map(|key| {
+            let (object, expiry) = state.keys.store.take(Key::new(key.0, &key.1))?;
+            Some((key, object, expiry))
+        });
+        let taken: Vec<(OwnKey, Object, Expiry)> = taken.collect();
+        state.keys.tell_of_changes();
+        drop(state);
+        if let Some(mover) = &mut mover {
+            taken.iter().for_each(|(key, object, expiry)| mover.send(key, object, *expiry));
+        }
+        from = next;
+    }
+    if let Some(mover) = mover {
+        mover.end();
+    }
+}
+
 async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io::Result<()> {
     let stream = match &mut link.stream {
         Some(stream) => stream,
@@ -101,7 +124,8 @@ async fn give(shared: &Shared, app: &str, member: Member, link: &mut Link) -> io
             let (app, epoch) = (app.to_owned(), member.epoch);
             let header = Header { app, epoch, protocol: 2, purpose: None, client: None };
             let traffic = Traffic::bulk(&header.app);
-            link.stream.insert(shared.open_with(traffic, member.node, &header, PATIENCE).await?)
+            link.stream
+                .insert(shared.network.open_with(traffic, member.node, &header, PATIENCE).await?)
         }
     };
     stream.write_all(&link.waiting).await?;

@@ -3,11 +3,11 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use rung_resp::frames;
 
 use super::{
     BAD_CHUNK, BAD_LINE, LONGEST_KEY, LONGEST_TEXT, Progress, Request, Shape, command, number,
 };
-use crate::frames;
 
 /// How the reply to a meta command is made.
 #[derive(Clone, PartialEq, Eq, Debug)]

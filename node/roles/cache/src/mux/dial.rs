@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::thread::{self, ThreadId};
 
+use parking_lot::Mutex;
 use rung_proto::{NodeId, encoding};
 
 use super::{Channel, Driver, Link};
-use crate::links::{Header, Purpose};
-use crate::server::Shared;
+use crate::peers::{Header, Network, Purpose};
 
 /// The first cluster format in which nodes accept links.
 pub const SINCE_FORMAT: u32 = 14;
@@ -23,44 +23,45 @@ type Key = (ThreadId, String, NodeId);
 pub struct Dialed(Mutex<HashMap<Key, Weak<Link>>>);
 
 impl Dialed {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Weak<Link>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Opens a channel without waiting for the peer. If dialing fails, the channel is closed.
+    pub fn open(
+        &self,
+        network: &Arc<Network>,
+        node: NodeId,
+        header: &Header,
+    ) -> io::Result<Channel> {
+        let key = (thread::current().id(), header.app.clone(), node);
+        let encoded = encoding::encode(header);
+        let mut links = self.0.lock();
+        let existing = links.get(&key).and_then(|link| link.upgrade()?.open(&encoded));
+        if let Some(channel) = existing {
+            return Ok(channel);
+        }
+        let driver = Driver::default();
+        let channel = driver.link.open(&encoded).ok_or(io::ErrorKind::BrokenPipe)?;
+        links.retain(|_, link| link.strong_count() > 0);
+        links.insert(key, Arc::downgrade(&driver.link));
+        let (network, app) = (Arc::clone(network), header.app.clone());
+        tokio::spawn(async move {
+            if let Err(error) = drive(&network, node, &app, driver).await {
+                tracing::debug!(role = "cache", app, %node, %error, "an outgoing link failed");
+            }
+        });
+        Ok(channel)
     }
 
     /// Makes this thread's next channel dial again. Open channels keep their link.
     pub fn retire(&self, app: &str, node: NodeId) {
-        self.lock().remove(&(thread::current().id(), app.to_owned(), node));
+        self.0.lock().remove(&(thread::current().id(), app.to_owned(), node));
     }
 }
 
-/// Opens a channel without waiting for the peer. If dialing fails, the channel is closed.
-pub fn open(shared: &Arc<Shared>, node: NodeId, header: &Header) -> io::Result<Channel> {
-    let key = (thread::current().id(), header.app.clone(), node);
-    let encoded = encoding::encode(header);
-    let mut links = shared.dialed.lock();
-    let existing = links.get(&key).and_then(|link| link.upgrade()?.open(&encoded));
-    if let Some(channel) = existing {
-        return Ok(channel);
-    }
-    let driver = Driver::default();
-    let channel = driver.link.open(&encoded).ok_or(io::ErrorKind::BrokenPipe)?;
-    links.retain(|_, link| link.strong_count() > 0);
-    links.insert(key, Arc::downgrade(&driver.link));
-    let (shared, app) = (Arc::clone(shared), header.app.clone());
-    tokio::spawn(async move {
-        if let Err(error) = drive(&shared, node, &app, driver).await {
-            tracing::debug!(role = "cache", app, %node, %error, "an outgoing link failed");
-        }
-    });
-    Ok(channel)
-}
-
-async fn drive(shared: &Shared, node: NodeId, app: &str, mut driver: Driver) -> io::Result<()> {
-    let mut stream = shared.open(node, app, Purpose::Sessions).await?;
+async fn drive(network: &Network, node: NodeId, app: &str, mut driver: Driver) -> io::Result<()> {
+    let mut stream = network.open(node, app, Purpose::Sessions).await?;
     let result = poll_fn(|cx| {
         driver.receive(cx, &mut stream, |_, _| ())?;
         driver.send(cx, &mut stream)?;
-        let mut state = driver.link.lock();
+        let mut state = driver.link.0.lock();
         state.is_closed = state.channels.is_empty();
         if state.is_closed { Poll::Ready(Ok(())) } else { Poll::Pending }
     })

@@ -15,9 +15,10 @@ use rung_transport::MeshStream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::{Channel, Driver};
-use crate::links::Header;
-use crate::server::Shared;
+use crate::app::Shared;
+use crate::connection;
+use crate::mux::{Channel, Driver};
+use crate::peers::Header;
 use crate::socket::Socket;
 
 /// An app whose batch of commands takes this long is marked as blocking.
@@ -81,7 +82,7 @@ async fn run(shared: Arc<Shared>, app: String, mut stream: MeshStream) {
 }
 
 async fn session(shared: Arc<Shared>, header: Header, channel: Channel) {
-    let session = Box::pin(shared.serve_peer(header, Socket::Channel(channel)));
+    let session = Box::pin(connection::serve_peer(shared, header, Socket::Channel(channel)));
     // The panic hook reports a panic, which must close only this session.
     let _ = AssertUnwindSafe(session).catch_unwind().await;
 }

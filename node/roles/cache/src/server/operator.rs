@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rung_resp::{frames, write_request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::frames;
-use crate::reply::Reply;
+use crate::connection;
 use crate::server::Server;
 
 /// How long a command may take.
@@ -46,13 +46,12 @@ impl Server {
         let app = self.shared.app(app).ok_or_else(|| format!("{app} has no cache on this node"))?;
         let mut mine = {
             let _there = self.pool.first().enter();
-            self.shared.pipe(app)
+            connection::pipe(&self.shared, app)
         };
-        let mut request = Reply::new(2);
-        request.array(words.len());
-        words.iter().for_each(|word| request.bulk(word));
+        let mut request = Vec::new();
+        write_request(&mut request, words.iter());
         let asking = async {
-            mine.write_all(&request.out).await?;
+            mine.write_all(&request).await?;
             let mut reply = BytesMut::new();
             while frames::end(&reply, 0).is_none() {
                 if mine.read_buf(&mut reply).await? == 0 {

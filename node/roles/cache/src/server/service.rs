@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use rung_net::{Counted, Service, Stream};
 use tokio::net::TcpStream;
 
-use crate::server::Shared;
-use crate::session::Session;
+use crate::app::Shared;
+use crate::socket::Socket;
 use crate::{connection, memcached};
 
 /// The protocol of a port.
@@ -54,11 +54,10 @@ impl Service for CacheService {
             return;
         }
         let address = stream.peer_addr().map_or_else(|_| String::new(), |it| it.to_string());
-        let directory = Arc::clone(&shared.directories.borrow().near);
-        let mut session = Session::new(shared.next_client(), address, directory);
+        let mut session = connection::new_session(shared, address, None);
         let local = stream.local_addr().ok();
-        session.set_local_address(local.map(|it| it.to_string()).unwrap_or_default());
-        session.cluster = local.filter(|_| self.protocol == Protocol::Cluster);
-        connection::serve(Arc::clone(shared), session, Stream::Tcp(stream)).await;
+        session.local.info.local_address = local.map(|it| it.to_string()).unwrap_or_default();
+        session.local.cluster = local.filter(|_| self.protocol == Protocol::Cluster);
+        connection::serve(Arc::clone(shared), session, Socket::Stream(Stream::Tcp(stream))).await;
     }
 }

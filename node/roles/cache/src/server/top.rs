@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use rung_resp::frames;
 use tokio::time::{Instant, sleep_until};
 
-use crate::frames;
 use crate::server::Server;
 
 /// A key that stands out.

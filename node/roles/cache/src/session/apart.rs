@@ -2,17 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::app::State;
-use crate::call::is;
-use crate::errands::{Errand, Part};
-use crate::refusal::Refusal;
-use crate::request::OwnArgs;
-use crate::route::{Combine, Made, Way, way};
-use crate::session::spread::known_script;
-use crate::session::{Session, Step};
-use crate::table::{Own, Run, Spec};
+use rung_resp::table::{Own, Run, Spec};
+use rung_resp::{Commands, OwnArgs, Refusal, Step, is};
 
-pub type Commands = Vec<(&'static Spec, OwnArgs)>;
+use crate::app::State;
+use crate::session::errands::{Errand, Part};
+use crate::session::route::{Combine, Made, Way, way};
+use crate::session::spread::known_script;
+use crate::session::{Delay, Session};
 
 /// Where a command of a transaction runs. The replies of the parts come in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,40 +28,52 @@ struct Routed {
 }
 
 impl Session {
-    /// Runs EXEC with other nodes. `None` if all keys are on this one.
-    pub(super) fn exec_spread(&mut self, state: &mut State) -> Option<Option<Step>> {
+    /// Runs EXEC, with other nodes if they have some of its keys.
+    pub(super) fn exec(&mut self, state: &mut State) -> Option<Step> {
+        if !self.local.check_exec(&mut state.keys) {
+            return None;
+        }
+        if !self.is_spread() {
+            self.local.exec(&mut state.keys, &self.part_veto());
+            return None;
+        }
         if self.directory.members().is_empty() {
-            return Some(Some(Step::Unsettled));
+            return Some(self.postpone(Delay::Unsettled));
         }
         let Some(routed) = self.route_queued(state) else {
-            return Some(self.abort(&Refusal::CrossSlot.to_string(), state));
+            self.local.abort(&Refusal::CrossSlot.to_string(), &mut state.keys);
+            return None;
         };
         let nodes = self.participants(&routed);
         let members = nodes.iter().filter_map(|place| match place {
             Place::Member(member) => Some(*member),
             Place::Here | Place::Deferred => None,
         });
-        members.clone().next()?;
+        if members.clone().next().is_none() {
+            self.local.exec(&mut state.keys, &self.part_veto());
+            return None;
+        }
         if let Some(step) = self.unopened(members) {
-            return Some(Some(step));
+            return Some(step);
         }
         // Only one node can check its watched keys and commit in one step.
-        if self.transaction.is_watching() && nodes.len() > 1 {
+        if self.local.transaction.is_watching() && nodes.len() > 1 {
             let why = "the watched and modified keys are on different nodes; give them a common \
                        {hash tag}";
-            return Some(self.abort(why, state));
+            self.local.abort(why, &mut state.keys);
+            return None;
         }
         // Its own EXEC ends what a node watches.
-        self.transaction.watched_at.clear();
-        self.end_transaction(state);
+        self.watched_at.clear();
+        self.local.end_transaction(&mut state.keys);
         let (commands, made) = distribute(routed, &nodes);
         let mut errand = Errand::new(Vec::new(), Combine::Made(made));
         for (place, commands) in commands {
             match place {
                 Place::Here => {
-                    let database = self.database;
+                    let database = self.local.database;
                     errand.parts.push(Part::Said(self.exec_here(&commands, state)));
-                    self.database = database;
+                    self.local.database = database;
                 }
                 Place::Member(member) => errand.parts.push(self.exec_there(member, &commands)),
                 Place::Deferred => errand.deferred = commands,
@@ -73,13 +82,7 @@ impl Session {
         // Later commands depend on the deferred ones.
         let step = (!errand.deferred.is_empty()).then_some(Step::Again);
         self.errands.list.push_back(errand);
-        Some(step)
-    }
-
-    fn abort(&mut self, why: &str, state: &mut State) -> Option<Step> {
-        self.end_transaction(state);
-        self.reply.error(&format!("EXECABORT Transaction discarded because of: {why}"));
-        None
+        step
     }
 
     /// `None` if a command has keys on several nodes and cannot be split.
@@ -89,13 +92,13 @@ impl Session {
             _ => Place::Member(member),
         };
         let mut routed = Vec::new();
-        for (spec, args) in self.transaction.queued()? {
+        for (spec, args) in self.local.transaction.queued()? {
             let is_script = matches!(spec.run, Run::Script);
             let expanded = is_script.then(|| known_script(args.args(), state)).flatten();
             let (spec, args) = expanded.unwrap_or_else(|| (*spec, args.clone()));
             if matches!(spec.run, Run::Own(Own::Script)) && is(args.args().at(1), "flush") {
                 // A later EVALSHA of this transaction must not be expanded.
-                state.scripts.clear();
+                state.keys.scripts.clear();
             }
             let (parts, combine) = match (spec.run, way(spec, args.args(), &self.directory)) {
                 (Run::Own(Own::Script), _) if self.directory.members().len() == 1 => {
@@ -104,11 +107,13 @@ impl Session {
                 (Run::Own(own), _) => {
                     if own == Own::Script && is(args.args().at(1), "load") {
                         // A later EVALSHA of this transaction needs it.
-                        state.scripts.remember(args.args().at(2));
+                        state.keys.scripts.remember(args.args().at(2));
                     }
                     (vec![(Place::Deferred, args)], Combine::First)
                 }
-                _ if self.is_outdated_part(spec) => (vec![(Place::Deferred, args)], Combine::Only),
+                _ if self.part_veto()(spec).is_some() => {
+                    (vec![(Place::Deferred, args)], Combine::Only)
+                }
                 (_, Way::Here) => (vec![(Place::Here, args)], Combine::Only),
                 (_, Way::There(member)) => (vec![(place(member), args)], Combine::Only),
                 (_, Way::Apart(parts, combine)) => {
@@ -125,26 +130,21 @@ impl Session {
     fn participants(&self, routed: &[Routed]) -> BTreeSet<Place> {
         let parts = routed.iter().flat_map(|command| &command.parts);
         let members = (0..).zip(self.directory.members());
-        let watching = members.filter(|(_, member)| self.transaction.watched_at.contains(member));
+        let watching = members.filter(|(_, member)| self.watched_at.contains(member));
         parts
             .map(|(place, _)| *place)
             .filter(|place| *place != Place::Deferred)
             .chain(watching.map(|(number, _)| Place::Member(number)))
-            .chain((!self.transaction.watched.is_empty()).then_some(Place::Here))
+            .chain((!self.local.transaction.watched.is_empty()).then_some(Place::Here))
             .collect()
     }
 
     fn exec_there(&mut self, member: u16, commands: &Commands) -> Part {
-        let word = |word: &[u8]| {
-            let mut args = OwnArgs::default();
-            args.push(word);
-            args
-        };
-        self.ask(member, word(b"MULTI").args(), false);
+        self.ask(member, OwnArgs::of(["MULTI"]).args(), false);
         for (_, args) in commands {
             self.ask(member, args.args(), false);
         }
-        let part = self.ask(member, word(b"EXEC").args(), true);
+        let part = self.ask(member, OwnArgs::of(["EXEC"]).args(), true);
         if commands.iter().any(|(spec, _)| is_select(spec)) {
             self.errands.forget_database(self.member(member));
         }
@@ -152,9 +152,9 @@ impl Session {
     }
 
     fn exec_here(&mut self, commands: &Commands, state: &mut State) -> Vec<u8> {
-        let before = std::mem::take(&mut self.reply.out);
-        self.run_transaction(commands, state);
-        std::mem::replace(&mut self.reply.out, before)
+        let before = std::mem::take(&mut self.local.reply.out);
+        self.local.run_transaction(commands, &mut state.keys, &self.part_veto());
+        std::mem::replace(&mut self.local.reply.out, before)
     }
 
     /// Runs the commands of a transaction that waited for other nodes to commit.

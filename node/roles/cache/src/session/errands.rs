@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use rung_resp::{Args, Commands, write_request};
+
 use crate::directory::{Member, Version};
-use crate::reply::Reply;
-use crate::request::Args;
-use crate::route::Combine;
-use crate::session::Commands;
+use crate::session::route::Combine;
 
 /// A reply that is part of another one.
 pub enum Part {
@@ -80,7 +79,7 @@ impl Errands {
         if outbox.database.replace(database) != Some(database) {
             let number = database.to_string();
             let select = [&b"SELECT"[..], number.as_bytes()];
-            Outbox::write(&mut outbox.bytes, select.into_iter());
+            write_request(&mut outbox.bytes, select.into_iter());
             outbox.expected.push_back(false);
         }
         self.send(member, args, is_wanted);
@@ -89,7 +88,7 @@ impl Errands {
     /// The same for a command that uses no database.
     pub fn send(&mut self, member: Member, args: Args, is_wanted: bool) {
         let Some(outbox) = self.outboxes.get_mut(&member) else { return };
-        Outbox::write(&mut outbox.bytes, args.from(0));
+        write_request(&mut outbox.bytes, args.from(0));
         outbox.expected.push_back(is_wanted);
     }
 
@@ -97,16 +96,5 @@ impl Errands {
     pub fn say(&mut self, reply: Vec<u8>) {
         let parts = vec![Part::Said(reply)];
         self.list.push_back(Errand::new(parts, Combine::Only));
-    }
-}
-
-impl Outbox {
-    /// Adds a request.
-    pub fn write<'a>(bytes: &mut Vec<u8>, words: impl ExactSizeIterator<Item = &'a [u8]>) {
-        let mut request = Reply::new(2);
-        std::mem::swap(&mut request.out, bytes);
-        request.array(words.len());
-        words.for_each(|word| request.bulk(word));
-        *bytes = request.out;
     }
 }

@@ -7,13 +7,12 @@
 
 use std::sync::atomic::Ordering;
 
-use rung_proto::NodeId;
+use rung_resp::table::{self, Own, Run, Spec};
+use rung_resp::{Args, OwnArgs, Step};
 
 use crate::app::State;
 use crate::directory::Version;
-use crate::request::{Args, OwnArgs};
-use crate::session::{Session, Step};
-use crate::table::{self, Own, Run, Spec};
+use crate::session::{Delay, Session};
 
 /// Announces a directory. Clients cannot send it.
 pub const VIEW: &[u8] = b"rung.view";
@@ -28,19 +27,14 @@ pub struct Origin {
     pub version: Option<Version>,
     /// Its directory has one member, so that it sends whole commands and no parts.
     pub sends_whole: bool,
-    /// The node itself, and the ID of its client there.
-    pub client: Option<(NodeId, u64)>,
 }
 
 impl Session {
     /// The announcement of this session's directory.
     pub(super) fn announcement(&self, version: Version) -> OwnArgs {
-        let mut args = OwnArgs::default();
-        args.push(VIEW);
-        for number in [version.index, version.digest, self.directory.members().len() as u64] {
-            args.push(number.to_string().as_bytes());
-        }
-        args
+        let numbers = [version.index, version.digest, self.directory.members().len() as u64];
+        let [index, digest, members] = numbers.map(|number| number.to_string().into_bytes());
+        OwnArgs::of([VIEW, &index, &digest, &members])
     }
 
     pub(super) fn announced(&mut self, args: Args) -> Option<Step> {
@@ -52,10 +46,10 @@ impl Session {
         };
         let theirs = Version { index, digest };
         if self.directory.version().is_none_or(|ours| theirs.is_newer_than(ours)) {
-            return Some(Step::Unsettled);
+            return Some(self.postpone(Delay::Unsettled));
         }
         (origin.version, origin.sends_whole) = (Some(theirs), members == 1);
-        self.reply.ok();
+        self.local.reply.ok();
         None
     }
 
@@ -79,12 +73,12 @@ impl Session {
         versions.is_some_and(|(theirs, ours)| !ours.is_same(theirs))
     }
 
-    /// Whether a command is one part of several that no longer add up.
-    pub(super) fn is_outdated_part(&self, spec: &Spec) -> bool {
-        spec.is(table::GLOBAL)
-            && spec.name != "scan"
-            && self.peer.is_some_and(|origin| !origin.sends_whole)
-            && self.is_relaying()
+    /// Returns the error for a command that is one part of several that no longer add up.
+    pub(super) fn part_veto(&self) -> impl Fn(&Spec) -> Option<&'static str> + use<> {
+        let is_outdated = self.peer.is_some_and(|it| !it.sends_whole) && self.is_relaying();
+        move |spec: &Spec| {
+            (is_outdated && spec.is(table::GLOBAL) && spec.name != "scan").then_some(TRY_AGAIN)
+        }
     }
 
     /// Whether the keys that a command or a transaction uses on this node have arrived.
@@ -92,7 +86,7 @@ impl Session {
         if !matches!(spec.run, Run::Own(Own::Exec)) {
             return state.has_keys_of(spec, args);
         }
-        let queued = self.transaction.queued().unwrap_or_default().iter();
+        let queued = self.local.transaction.queued().unwrap_or_default().iter();
         queued.filter(|(spec, args)| !state.has_keys_of(spec, args.args())).count() == 0
     }
 }

@@ -1,11 +1,9 @@
 //! Where a command is carried out, and what its parts come to.
 
+use rung_resp::table::{Run, Spec, key_places};
+use rung_resp::{Args, OwnArgs, Reply, frames, integer};
+
 use crate::directory::Directory;
-use crate::frames;
-use crate::number::integer;
-use crate::reply::Reply;
-use crate::request::{Args, OwnArgs};
-use crate::table::{Run, Spec, key_places};
 
 /// Bits of a scan's cursor that are the member's own.
 const CURSOR: u32 = 32;
@@ -97,9 +95,7 @@ fn apart(spec: &Spec, args: Args, places: &[usize], directory: &Directory) -> Wa
         let owner = directory.member_of(args.at(*place));
         let number = parts.iter().position(|(member, _)| *member == owner);
         let number = number.unwrap_or_else(|| {
-            let mut part = OwnArgs::default();
-            part.push(args.at(0));
-            parts.push((owner, part));
+            parts.push((owner, OwnArgs::of([args.at(0)])));
             parts.len() - 1
         });
         (0..words).for_each(|word| parts[number].1.push(args.at(place + word)));
@@ -206,10 +202,10 @@ impl Combine {
 #[cfg(test)]
 mod tests {
     use rung_proto::NodeId;
+    use rung_resp::table;
 
     use super::*;
     use crate::directory::Member;
-    use crate::table;
 
     fn route(line: &str) -> Way {
         let members = (1..4).map(|node| Member { node: NodeId(node), epoch: 1 }).collect();

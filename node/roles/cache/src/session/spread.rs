@@ -3,16 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rung_resp::table::{self, Own, Run, Spec};
+use rung_resp::{Args, OwnArgs, Partition, Refusal, Reply, Step, is};
+
 use crate::app::State;
-use crate::call::is;
 use crate::directory::Member;
-use crate::errands::{Errand, Part};
-use crate::refusal::Refusal;
-use crate::reply::Reply;
-use crate::request::{Args, OwnArgs};
-use crate::route::{Combine, Way, way};
-use crate::session::{Session, Step};
-use crate::table::{self, Own, Run, Spec};
+use crate::session::errands::{Errand, Part};
+use crate::session::route::{Combine, Way, way};
+use crate::session::{Delay, Session};
 
 impl Session {
     /// Whether this session is of another node, and one of the keys is not here.
@@ -31,9 +29,9 @@ impl Session {
     pub(super) fn arrive(&mut self, args: Args, state: &mut State) -> Option<Step> {
         let is_here = args.get(3).is_some_and(|key| self.directory.is_here(key));
         if self.directory.epoch_here() != self.peer.map(|origin| origin.epoch) || !is_here {
-            return Some(Step::Unsettled);
+            return Some(self.postpone(Delay::Unsettled));
         }
-        self.reply.flag(state.take_over(args));
+        self.local.reply.flag(state.take_over(args));
         None
     }
 
@@ -42,24 +40,36 @@ impl Session {
     }
 
     /// The first of these nodes to which there is no stream yet.
-    pub(super) fn unopened(&self, members: impl IntoIterator<Item = u16>) -> Option<Step> {
+    pub(super) fn unopened(&mut self, members: impl IntoIterator<Item = u16>) -> Option<Step> {
         let others = members.into_iter().filter(|it| Some(*it) != self.directory.here());
-        let mut others = others.map(|number| self.member(number));
-        others.find(|it| !self.errands.outboxes.contains_key(it)).map(Step::Open)
+        let is_closed = |member: &Member| !self.errands.outboxes.contains_key(member);
+        let member = others.map(|number| self.member(number)).find(is_closed)?;
+        Some(self.postpone(Delay::Open(member)))
     }
 
     pub(super) fn ask(&mut self, member: u16, args: Args, is_wanted: bool) -> Part {
         let member = self.member(member);
         self.update_link(member);
         self.tell_of_copies(member);
-        self.errands.ask(member, self.database, args, is_wanted);
+        self.errands.ask(member, self.local.database, args, is_wanted);
         Part::From(member)
+    }
+
+    /// A node that is asked for a client that keeps copies remembers what it was asked for.
+    fn tell_of_copies(&mut self, member: Member) {
+        if !std::mem::replace(&mut self.local.tracking.is_announced, true) {
+            self.tracked_at.clear();
+        }
+        if self.local.tracking.follows_reads() && self.tracked_at.insert(member) {
+            let args = OwnArgs::of(["CLIENT", "TRACKING", "ON"]);
+            self.errands.ask(member, self.local.database, args.args(), false);
+        }
     }
 
     /// Brings the session on another node up to date with this one's directory and protocol.
     fn update_link(&mut self, member: Member) {
         let Some(outbox) = self.errands.outboxes.get_mut(&member) else { return };
-        let (version, protocol) = (self.directory.version(), self.reply.protocol);
+        let (version, protocol) = (self.directory.version(), self.local.reply.protocol);
         let has_new_version = std::mem::replace(&mut outbox.version, version) != version;
         let has_new_protocol = std::mem::replace(&mut outbox.protocol, protocol) != protocol;
         if let Some(version) = version.filter(|_| has_new_version) {
@@ -67,9 +77,7 @@ impl Session {
             self.errands.send(member, announcement.args(), false);
         }
         if has_new_protocol {
-            let mut hello = OwnArgs::default();
-            hello.push(b"HELLO");
-            hello.push(protocol.to_string().as_bytes());
+            let hello = OwnArgs::of(["HELLO", &protocol.to_string()]);
             self.errands.send(member, hello.args(), false);
         }
     }
@@ -87,7 +95,7 @@ impl Session {
     pub(super) fn own_spread(
         &mut self,
         own: Own,
-        spec: &Spec,
+        spec: &'static Spec,
         args: Args,
         state: &mut State,
     ) -> Option<Step> {
@@ -95,9 +103,9 @@ impl Session {
         if let Some(step) = self.unopened(0..members) {
             return Some(step);
         }
-        let start = self.reply.out.len();
-        self.own(own, args, state);
-        let mut parts = vec![Part::Said(self.reply.out.split_off(start))];
+        let start = self.local.reply.out.len();
+        self.local.execute(spec, args, &mut state.keys);
+        let mut parts = vec![Part::Said(self.local.reply.out.split_off(start))];
         let others = (0..members).filter(|member| Some(*member) != here);
         parts.extend(others.map(|member| self.ask(member, args, true)));
         let combine = match own {
@@ -125,7 +133,7 @@ impl Session {
         state: &mut State,
     ) -> Option<Step> {
         if self.directory.members().is_empty() {
-            return Some(Step::Unsettled);
+            return Some(self.postpone(Delay::Unsettled));
         }
         if matches!(spec.run, Run::Script)
             && let Some((spec, source)) = known_script(args, state)
@@ -133,7 +141,7 @@ impl Session {
             return self.run_spread(spec, source.args(), state);
         }
         match way(spec, args, &self.directory) {
-            Way::Here => self.run_here(spec, args, state),
+            Way::Here => self.local.execute(spec, args, &mut state.keys),
             Way::There(member) => self.forward(member, spec, args),
             Way::Apart(parts, combine) => {
                 if let Some(step) = self.unopened(parts.iter().map(|(member, _)| *member)) {
@@ -143,16 +151,16 @@ impl Session {
                     if Some(*member) != self.directory.here() {
                         return self.ask(*member, args.args(), true);
                     }
-                    let mut reply = Reply::new(self.reply.protocol);
+                    let mut reply = Reply::new(self.local.reply.protocol);
                     // None of those that are taken apart waits.
-                    let _ = state.run(spec, args.args(), self.database, &mut reply);
+                    let _ = state.keys.run(spec, args.args(), self.local.database, &mut reply);
                     Part::Said(reply.out)
                 });
                 let parts = parts.collect();
                 self.push_errand(spec, parts, combine)
             }
             Way::Nowhere => {
-                self.reply.error(&Refusal::CrossSlot.to_string());
+                self.local.reply.error(&Refusal::CrossSlot.to_string());
                 None
             }
         }
@@ -161,7 +169,7 @@ impl Session {
     /// WATCH: each node looks after its own keys.
     pub(super) fn watch_spread(&mut self, args: Args, state: &mut State) -> Option<Step> {
         if self.directory.members().is_empty() {
-            return Some(Step::Unsettled);
+            return Some(self.postpone(Delay::Unsettled));
         }
         let owner = |name: &[u8]| self.directory.member_of(name);
         let owners: BTreeSet<u16> = args.from(1).map(owner).collect();
@@ -170,16 +178,15 @@ impl Session {
         }
         let mut parts = Vec::new();
         for owner in owners {
-            let mut part = OwnArgs::default();
-            part.push(args.at(0));
+            let mut part = OwnArgs::of([args.at(0)]);
             let its_own = args.from(1).filter(|name| self.directory.member_of(name) == owner);
             its_own.for_each(|name| part.push(name));
             if Some(owner) == self.directory.here() {
-                self.watch_here(part.args(), state);
+                self.local.watch_here(part.args(), &mut state.keys);
             } else {
                 parts.push(self.ask(owner, part.args(), true));
-                let member = self.member(owner);
-                self.transaction.watched_at.insert(member);
+                self.watched_at.insert(self.member(owner));
+                self.local.transaction.is_watching_elsewhere = true;
             }
         }
         // Whoever is told that it is done relies on it.
@@ -188,26 +195,24 @@ impl Session {
     }
 
     /// Other nodes forget what they watch.
-    pub(super) fn unwatch_spread(&mut self) {
-        let mut unwatch = OwnArgs::default();
-        unwatch.push(b"UNWATCH");
-        for member in std::mem::take(&mut self.transaction.watched_at) {
-            self.errands.ask(member, self.database, unwatch.args(), false);
+    pub(super) fn unwatch_spread(&mut self, database: u8) {
+        for member in std::mem::take(&mut self.watched_at) {
+            self.errands.ask(member, database, OwnArgs::of(["UNWATCH"]).args(), false);
         }
     }
 
     /// Switches to the app's current directory. Watched keys may move, which counts as a change.
     #[inline]
-    pub fn follow_directory(&mut self, state: &State) {
+    pub(super) fn follow_directory(&mut self, state: &State) {
         if Arc::ptr_eq(&state.directory, &self.directory) {
             return;
         }
         self.directory = Arc::clone(&state.directory);
         let members = self.directory.members();
         self.errands.outboxes.retain(|member, _| members.contains(member));
-        self.tracking.told.retain(|member| members.contains(member));
-        if self.transaction.is_watching() {
-            self.transaction.break_it();
+        self.tracked_at.retain(|member| members.contains(member));
+        if self.local.transaction.is_watching() {
+            self.local.transaction.break_it();
         }
     }
 }
@@ -220,14 +225,12 @@ pub(super) fn known_script(args: Args, state: &mut State) -> Option<(&'static Sp
         _ => {
             // A single owner remembers it for everybody, and hands it over with its keys.
             if state.directory.members().len() > 1 || state.directory.version().is_none() {
-                state.scripts.remember(args.at(1));
+                state.keys.scripts.remember(args.at(1));
             }
             return None;
         }
     };
-    let mut whole = OwnArgs::default();
-    whole.push(name.as_bytes());
-    whole.push(state.scripts.source(args.at(1))?);
+    let mut whole = OwnArgs::of([name.as_bytes(), state.keys.scripts.source(args.at(1))?]);
     args.from(2).for_each(|word| whole.push(word));
     Some((table::find(name.as_bytes())?, whole))
 }

@@ -18,7 +18,7 @@ fn fill(client: &mut Client, value: &str) {
     assert_eq!(client.ask(&format!("MSET{pairs}")), ok());
 }
 
-fn all_three() -> Vec<rung_resp::Member> {
+fn all_three() -> Vec<rung_cache_server::Member> {
     members([(1, 1), (2, 1), (3, 1)])
 }
 

@@ -1,7 +1,7 @@
 //! The policies that refuse writes instead of evicting keys without a TTL.
 
 use rung_cache::Policy;
-use rung_resp::{AppRecord, Scope, Server};
+use rung_cache_server::{AppRecord, Scope, Server};
 use rung_scram::ScramVerifier;
 
 use crate::support::{Client, PASSWORD, Reply, server};

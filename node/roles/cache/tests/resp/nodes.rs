@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
+use rung_cache_server::{CODE_REFUSED, Directories, Directory, Member, Peer, Peers, Server, Tell};
 use rung_proto::{ClusterId, NodeId};
-use rung_resp::{CODE_REFUSED, Directories, Directory, Member, Peer, Peers, Server, Tell};
 use rung_test_nodes::start_mesh;
 use rung_transport::{CertificateAuthority, Mesh, StreamHandler};
 use tokio::runtime::Runtime;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_resp::TopKey;
+use rung_cache_server::TopKey;
 
 use crate::nodes::{Format, Nodes, members};
 use crate::support::{Client, Reply};

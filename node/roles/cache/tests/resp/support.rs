@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_cache::Policy;
-use rung_resp::{AppRecord, Limits, Peers, Scope, Server, ServerConfig, Tell};
+use rung_cache_server::{AppRecord, Limits, Peers, Scope, Server, ServerConfig, Tell};
 use rung_scram::ScramVerifier;
 use rung_transport::{Mesh, StreamKind};
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rung_cache::{Config, Expiry, Key, Policy, Store};
-use rung_resp::Primary;
+use rung_redis::Primary;
+use rung_resp::{State, WriteHook};
 use rung_scram::{ScramVerifier, UserRecord, Users};
 use tokio::io::DuplexStream;
 
@@ -42,15 +43,15 @@ async fn effects_and_incremental_snapshots_reproduce_the_state_of_the_primary() 
     // `loading` starts from nothing, and gets one key of a snapshot after each record.
     let (mut following, mut loading, mut loads) = (follower(), follower(), 0);
     for round in 0..rung_test_support::size(2000, 50_000) {
-        primary.access(|store, _| store.set_format(if round < 500 { 19 } else { 20 }));
+        primary.access(|state| state.store.set_format(if round < 500 { 19 } else { 20 }));
         let commands = commands::random(&mut random, 5);
         client.pipeline(&commands).await;
-        primary.tend();
+        primary.access(State::tend);
         let mut piece = Vec::new();
         let mut take = |store: &mut Store| {
             (store.take_effects(), store.next_piece(1, &mut piece), contents(store))
         };
-        let (effects, is_last, expected) = primary.access(|store, _| take(store)).unwrap();
+        let (effects, is_last, expected) = primary.access(|state| take(&mut state.store)).unwrap();
         following.apply(&effects, false).unwrap();
         assert!(contents(&following) == expected, "after {commands:?}");
         loading.apply(&[effects, piece].concat(), true).unwrap();
@@ -84,11 +85,26 @@ async fn a_small_change_of_a_large_value_has_a_small_effect() {
         client.pipeline(&changes.map(|it| it.replace('$', &number.to_string()))).await;
     }
     for change in changes.into_iter().chain(["LREM l 1 500", "SETBIT s 9 1", "EXPIRE z 100"]) {
-        primary.access(|store, _| store.take_effects());
+        primary.access(|state| state.store.take_effects());
         client.call(change).await;
-        let bytes = primary.access(|store, _| store.effect_bytes()).unwrap();
+        let bytes = primary.access(|state| state.store.effect_bytes()).unwrap();
         assert!((1..100).contains(&bytes), "{change}: {bytes}");
     }
+}
+
+#[tokio::test]
+async fn the_store_is_withheld_after_a_command_has_panicked() {
+    let (primary, mut client) = lead(follower()).await;
+    let hook: WriteHook = Box::new(|_, spec, _, _| {
+        assert!(spec.name != "incr", "a bug in a command");
+        Ok(())
+    });
+    primary.access(|state| state.before_write = Some(hook)).unwrap();
+    client.pipeline(&["MULTI", "SET a 1", "INCR b"].map(str::to_owned)).await;
+    assert_eq!(primary.access(|state| state.key_count()), Some(0));
+    assert!(client.try_call("EXEC").await.is_err());
+    // The store now has half of the transaction, which must not be committed.
+    assert_eq!(primary.access(|state| state.store.take_effects()), None);
 }
 
 #[test]
@@ -125,11 +141,11 @@ async fn renames_and_padding_have_their_own_effects_only_from_format_20() {
     let (primary, mut client) = lead(follower()).await;
     for (format, expected) in [(19, &old[..]), (20, &new[..])] {
         client.call("SET a x").await;
-        primary.access(|store, _| store.set_format(format));
-        primary.access(|store, _| store.take_effects());
+        primary.access(|state| state.store.set_format(format));
+        primary.access(|state| state.store.take_effects());
         client.call("SETRANGE a 2 y").await;
         client.call("RENAME a b").await;
-        assert_eq!(primary.access(|store, _| store.take_effects()).unwrap(), expected);
+        assert_eq!(primary.access(|state| state.store.take_effects()).unwrap(), expected);
     }
 }
 

@@ -2,6 +2,8 @@
 
 pub mod bitfield;
 pub mod bits;
+mod call;
+mod counts;
 pub mod dump;
 pub mod geo;
 pub mod hashes;
@@ -18,5 +20,11 @@ pub mod sorted_ranges;
 pub mod sorted_sets;
 pub mod streams;
 pub mod strings;
+pub mod subcommands;
+pub mod table;
 pub mod texts;
 pub mod top;
+
+pub use call::{Call, Options, Partition, is_backwards, range, text_range};
+pub use counts::{Counts, OwnKey};
+pub use keys::DATABASES;

@@ -12,9 +12,9 @@ mod writer;
 use rung_cache::stream::Stream;
 use rung_cache::{Collection, Hash, List, Object, Set, SortedSet, Text, Value};
 
-use crate::number;
-use crate::rdb::reader::Reader;
-use crate::rdb::writer::Writer;
+use self::reader::Reader;
+use self::writer::Writer;
+use crate::protocol::number;
 
 /// The RDB versions of Redis 7.0 and 7.4.
 const VERSION: u16 = 10;

@@ -1,305 +1,173 @@
 //! What a connection has said so far, and what its next command does.
 
 mod about;
-mod apart;
 mod clients;
 mod cluster;
 mod config;
 mod info;
 mod listening;
-mod relay;
-pub mod resume;
-mod spread;
+mod login;
+mod resume;
 mod steps;
 mod tracking;
 mod transaction;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
-use crate::app::{App, State, now};
-use crate::arrivals;
-use crate::call::is;
-use crate::channels::Message;
-use crate::commands::keys::DATABASES;
-use crate::directory::Directory;
-use crate::errands::Errands;
-use crate::links::Header;
-use crate::number::integer;
-use crate::reply::Reply;
-use crate::request::{Args, Progress, parse};
-pub use crate::session::apart::Commands;
-pub use crate::session::clients::ClientInfo;
-use crate::session::clients::Replies;
-pub use crate::session::info::Statistics;
-use crate::session::listening::{Listening, Target};
-use crate::session::relay::Origin;
-pub use crate::session::relay::TRY_AGAIN;
-use crate::session::resume::Resumable;
-pub use crate::session::steps::{Input, Step, Waiting};
-use crate::session::tracking::Tracking;
-use crate::session::transaction::Transaction;
-use crate::table::{self, Own, Run, Spec};
-use crate::waiters::Waiter;
+use self::clients::Replies;
+pub use self::config::EVENTS;
+use self::listening::{Listening, Target};
+pub use self::login::{Login, find_user};
+use self::resume::Resumable;
+pub use self::resume::{Labels, SessionProgress};
+pub use self::steps::{Input, Step, Waiting};
+use self::tracking::Tracking;
+pub use self::transaction::Commands;
+use self::transaction::Transaction;
+use crate::commands::DATABASES;
+use crate::commands::table::{self, Own, Run, Spec};
+use crate::protocol::{Args, Reply, integer, is};
+use crate::state::waiters::{ClientId, Waiter};
+use crate::state::{ClientInfo, State, now};
 
-/// Commands that are carried out before others get their turn.
-const AT_ONCE: usize = 64;
-/// Replies are sent when they are that long, whatever else there is to do.
-const REPLIES: usize = 256 * 1024;
+/// The version of Redis whose commands these are.
+const REDIS_VERSION: &str = "7.0.15";
 
-/// See the [module](self).
+/// See the [module](self). Its owner must call [`Session::leave`] before dropping it.
+///
+/// [`Session::process`] runs commands on one key space. An owner that routes them instead calls
+/// [`Session::resolve`], [`Session::begin`] and [`Session::execute`] for each.
 pub struct Session {
     pub id: u64,
-    /// Whose data it works on, once it has said who it is.
-    pub app: Option<Arc<App>>,
+    /// The app whose data it works on, once it has logged in.
+    pub user: Option<String>,
     pub reply: Reply,
-    /// What other nodes do for it.
-    pub errands: Errands,
-    pub directory: Arc<Directory>,
     /// Where it is connected to, if it is for a client of Redis Cluster.
     pub cluster: Option<SocketAddr>,
-    /// Set if the key space is durable.
-    pub resumable: Option<Resumable>,
-    /// Set if it is of another node.
-    peer: Option<Origin>,
-    database: u8,
-    transaction: Transaction,
-    listening: Listening,
-    tracking: Tracking,
-    info: ClientInfo,
+    /// Whether it runs on behalf of a client of another node.
+    pub is_proxy: bool,
+    /// The client on whose behalf it runs.
+    pub client: ClientId,
+    pub database: u8,
+    pub transaction: Transaction,
+    pub tracking: Tracking,
+    pub info: ClientInfo,
+    pub(crate) listening: Listening,
+    resumable: Option<Resumable>,
     replies: Replies,
     /// The commands of a transaction are running.
     is_in_exec: bool,
-    uses_scripts: bool,
 }
 
 impl Session {
-    pub fn new(id: u64, address: String, directory: Arc<Directory>) -> Self {
+    pub fn new(id: u64, address: String) -> Self {
         Self {
             id,
-            app: None,
+            user: None,
             reply: Reply::new(2),
-            errands: Errands::default(),
-            directory,
             cluster: None,
-            resumable: None,
-            peer: None,
+            is_proxy: false,
+            client: (None, id),
             database: 0,
             transaction: Transaction::default(),
-            listening: Listening::default(),
             tracking: Tracking::default(),
             info: ClientInfo { address, since: now(), protocol: 2, ..ClientInfo::default() },
+            listening: Listening::default(),
+            resumable: None,
             replies: Replies::On,
             is_in_exec: false,
-            uses_scripts: false,
         }
     }
 
-    /// The session of somebody who needs no password.
-    pub fn of_operator(id: u64, app: Arc<App>, directory: Arc<Directory>) -> Self {
-        let mut session = Self::new(id, "ctl".to_owned(), directory);
-        session.app = Some(app);
-        session
-    }
-
-    /// The session of another node for one of its clients.
-    pub fn of_peer(id: u64, app: Arc<App>, directory: Arc<Directory>, header: &Header) -> Self {
-        let mut session = Self::new(id, String::new(), directory);
-        session.reply.protocol = header.protocol;
-        let Header { epoch, client, .. } = *header;
-        session.peer = Some(Origin { epoch, version: None, sends_whole: false, client });
-        session.app = Some(app);
-        session
-    }
-
-    /// Carries out what has come, up to the first thing that takes time.
-    pub fn process(&mut self, input: &mut Input) -> Step {
-        if input.buffer.len() < input.needed {
-            return Step::Read;
-        }
-        let Some(app) = self.app.clone() else {
-            return self.next(input, None).unwrap_or(Step::Again);
+    /// Runs the buffered requests, up to the first that takes time. `state` is that of its user.
+    pub fn process(&mut self, input: &mut Input, state: Option<&mut State>) -> Step {
+        let Some(state) = state else {
+            return input.process(self, |it| it, |it, args, _| it.run(args, None));
         };
-        let mut state = app.lock();
         state.acting = self.id;
-        self.follow_directory(&state);
-        for _ in 0..AT_ONCE {
-            if let Some(step) = self.next(input, Some(&mut state)) {
-                return step;
-            }
-            // After RESET it is a stranger, to whom the lock gives nothing.
-            if self.app.is_none() || self.reply.out.len() > REPLIES {
-                break;
-            }
-        }
-        Step::Again
-    }
-
-    #[inline]
-    fn next(&mut self, input: &mut Input, state: Option<&mut State>) -> Option<Step> {
-        let Input { buffer, done, last, needed, spans, discarded } = input;
-        *last = *done;
-        let said = self.reply.out.len();
-        match parse(buffer, *done, self.app.is_none(), spans) {
-            Ok(Progress::Whole(end)) => {
-                *done = end;
-                let args = Args::new(buffer, spans);
-                let step = match state {
-                    _ if args.len() == 0 => None,
-                    Some(state) if self.resumable.is_some() => {
-                        let run = |this: &mut Self, state: &mut State| this.run(args, Some(state));
-                        self.with_receipt(*discarded + end as u64, state, run)
-                    }
-                    state => self.run(args, state),
-                };
-                if step.as_ref().is_some_and(Step::repeats_command) {
-                    *done = *last;
-                }
-                if !self.errands.list.is_empty() && self.reply.out.len() > said {
-                    let reply = self.reply.out.split_off(said);
-                    self.errands.say(reply);
-                }
-                step
-            }
-            Ok(Progress::Needs(bytes)) => {
-                *needed = bytes;
-                Some(Step::Read)
-            }
-            Err(error) => {
-                self.reply.error(&format!("ERR {error}"));
-                Some(Step::Close)
-            }
-        }
+        let run = |this: &mut Self, args: Args, end| match this.resumable {
+            Some(_) => this.with_receipt(end, args, state),
+            None => this.run(args, Some(&mut *state)),
+        };
+        input.process(self, |it| it, run)
     }
 
     #[inline]
     fn run(&mut self, args: Args, state: Option<&mut State>) -> Option<Step> {
-        match self.replies {
-            Replies::On => self.command(args, state),
-            Replies::Off | Replies::SkipNext => self.muted_command(args, state),
-        }
+        let Some(muted) = self.mute() else { return self.command(args, state) };
+        let mut step = self.command(args, state);
+        self.unmute(muted, args, &mut step);
+        step
     }
 
     fn command(&mut self, args: Args, state: Option<&mut State>) -> Option<Step> {
-        if self.peer.is_some()
-            && args.at(0) == arrivals::WORD
-            && let Some(state) = state
-        {
-            return self.arrive(args, state);
-        }
-        if self.peer.is_some() && args.at(0) == relay::VIEW {
-            return self.announced(args);
-        }
-        let spec = match find(args) {
-            Ok(spec) => spec,
-            Err(error) => {
-                return self.refuse(args, state, &error);
-            }
-        };
-        let Some(state) = state else { return self.stranger(spec, args) };
-        if self.reply.protocol == 2 && self.listening.is_listening() && !may_listeners(spec) {
-            let text = format!(
+        let Some(state) = state else { return self.stranger(args) };
+        let spec = self.resolve(args, state)?;
+        if self.begin(spec, args, state) { self.execute(spec, args, state) } else { None }
+    }
+
+    /// Looks a command up. Replies with an error if it is unknown, malformed or not allowed now.
+    #[inline]
+    pub fn resolve(&mut self, args: Args, state: &mut State) -> Option<&'static Spec> {
+        match find(args) {
+            Err(error) => self.refuse(args, state, &error),
+            Ok(spec) if self.is_subscriber() && !may_listeners(spec) => self.reply.error(&format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
                  RESET are allowed in this context",
                 spec.name
-            );
-            self.reply.error(&text);
-            return None;
+            )),
+            Ok(spec) => return Some(spec),
         }
-        if matches!(spec.run, Run::Script) && self.yields_before_script() {
-            return Some(Step::Later);
-        }
-        if self.is_misled(spec, args) {
-            return Some(Step::Unsettled);
-        }
-        if state.handover.is_active()
-            && !self.transaction.queues(spec)
-            && !self.has_keys(spec, args, state)
-        {
-            return Some(Step::Fetch(state.handover.progress()));
-        }
+        None
+    }
+
+    /// Whether it has subscriptions in RESP2, which restricts its commands.
+    #[inline]
+    fn is_subscriber(&self) -> bool {
+        self.reply.protocol == 2 && self.listening.is_listening()
+    }
+
+    /// Tracks the keys that a command reads. Returns false if it was queued in a transaction.
+    #[inline]
+    pub fn begin(&mut self, spec: &'static Spec, args: Args, state: &mut State) -> bool {
         self.tracking.begin(spec, self.transaction.queued().is_some());
         if self.transaction.queues(spec) {
             self.queue(spec, args);
-            return None;
+            return false;
         }
         if self.tracking.is_on() {
             self.note_read(spec, args, state);
         }
-        if self.peer.is_some()
-            && (self.is_outdated_part(spec) || spec.is(table::WAITS) && self.is_relaying())
-        {
-            self.reply.error(TRY_AGAIN);
-            return None;
-        }
-        match spec.run {
-            Run::Data(_) | Run::Script if self.is_spread() => self.run_spread(spec, args, state),
-            Run::Data(_) | Run::Script => self.run_here(spec, args, state),
-            Run::Own(own) => self.route_own(own, spec, args, state),
-        }
+        true
     }
 
-    /// Whether other nodes have some of the keys, and it is on this one to ask them.
+    /// Runs a command on this key space.
     #[inline]
-    fn is_spread(&self) -> bool {
-        !self.directory.is_all_here() && (self.peer.is_none() || self.is_relaying())
-    }
-
-    /// Runs a command without keys outside a transaction. Some involve other nodes.
-    fn route_own(&mut self, own: Own, spec: &Spec, args: Args, state: &mut State) -> Option<Step> {
-        let has_one_owner = self.directory.members().len() == 1;
-        match own {
-            // A subscriber must find what the client wrote before it published.
-            Own::Publish | Own::Spublish | Own::Exec if self.publishes_early(own) => {
-                Some(Step::Later)
-            }
-            Own::Script if self.is_spread() => self.own_spread(own, spec, args, state),
-            Own::Client | Own::Config
-                if self.is_spread() && self.peer.is_none() && concerns_owners(args) =>
-            {
-                self.own_spread(own, spec, args, state)
-            }
-            Own::Info if self.is_spread() && has_one_owner && self.cluster.is_none() => {
-                self.forward(0, spec, args)
-            }
-            _ if is_subscription(own) => self.own(own, args, state).or(Some(Step::Subscribed)),
-            _ => self.own(own, args, state),
+    pub fn execute(&mut self, spec: &'static Spec, args: Args, state: &mut State) -> Option<Step> {
+        if let Run::Own(own) = spec.run {
+            return self.own(own, args, state).or(is_subscription(own).then_some(Step::Subscribed));
         }
-    }
-
-    /// Whether a command would publish while other nodes still run earlier ones.
-    fn publishes_early(&self, own: Own) -> bool {
-        let mut queued = self.transaction.queued().unwrap_or_default().iter();
-        !self.errands.list.is_empty()
-            && (own != Own::Exec || queued.any(|(spec, _)| spec.name.ends_with("publish")))
-    }
-
-    #[inline]
-    fn run_here(&mut self, spec: &'static Spec, args: Args, state: &mut State) -> Option<Step> {
         let timeout = state.run(spec, args, self.database, &mut self.reply).err()?;
         Some(self.wait(spec, args, timeout, state))
     }
 
     /// The words are no command, which a transaction does not survive.
-    fn refuse(&mut self, args: Args, state: Option<&mut State>, error: &str) -> Option<Step> {
+    fn refuse(&mut self, args: Args, state: &mut State, error: &str) {
         self.transaction.fail();
-        let (Some(state), true) = (state, is(args.at(0), "exec")) else {
+        if is(args.at(0), "exec") {
+            self.abort(error.trim_start_matches("ERR "), state);
+        } else {
             self.reply.error(error);
-            return None;
-        };
-        self.end_transaction(state);
-        let why = error.trim_start_matches("ERR ");
-        self.reply.error(&format!("EXECABORT Transaction discarded because of: {why}"));
-        None
+        }
     }
 
     fn wait(&mut self, spec: &'static Spec, args: Args, timeout: u64, state: &mut State) -> Step {
         let (sender, answer) = oneshot::channel();
         let number = state.wait(Waiter {
-            client: self.client_id(),
+            client: self.client,
             args: args.to_owned(),
             spec,
             database: self.database,
@@ -314,23 +182,19 @@ impl Session {
     }
 
     /// Before a client has said who it is, it can do nothing else.
-    fn stranger(&mut self, spec: &Spec, args: Args) -> Option<Step> {
-        match spec.run {
-            Run::Own(Own::Auth) => self.auth(args),
-            Run::Own(Own::Hello) => self.hello(args),
-            Run::Own(Own::Quit) => {
+    fn stranger(&mut self, args: Args) -> Option<Step> {
+        match find(args).map(|spec| spec.run) {
+            Ok(Run::Own(Own::Auth)) => return self.auth(args),
+            Ok(Run::Own(Own::Hello)) => return self.hello(args),
+            Ok(Run::Own(Own::Quit)) => {
                 self.reply.ok();
-                Some(Step::Close)
+                return Some(Step::Close);
             }
-            Run::Own(Own::Reset) => {
-                self.reply.simple("RESET");
-                None
-            }
-            _ => {
-                self.reply.error("NOAUTH Authentication required.");
-                None
-            }
+            Ok(Run::Own(Own::Reset)) => self.reply.simple("RESET"),
+            Ok(_) => self.reply.error("NOAUTH Authentication required."),
+            Err(error) => self.reply.error(&error),
         }
+        None
     }
 
     /// Carries out a command about the connection, or about more than keys.
@@ -350,16 +214,12 @@ impl Session {
             Own::Ping => self.ping(args),
             Own::Echo => self.reply.bulk(args.at(1)),
             Own::Select => self.select(args, state),
-            Own::Time => {
-                let now = state.store.now();
-                self.reply.array(2);
-                self.reply.bulk_int((now / 1000) as i64);
-                self.reply.bulk_int((now % 1000 * 1000) as i64);
-            }
+            Own::Time => self.reply.time(state.store.now()),
             Own::Multi => self.multi(),
-            Own::Exec => return self.exec(state),
+            Own::Exec if self.check_exec(state) => self.exec(state, &|_| None),
+            Own::Exec => {}
             Own::Discard => self.discard(state),
-            Own::Watch => return self.watch(args, state),
+            Own::Watch => self.watch(args, state),
             Own::Unwatch => {
                 self.unwatch(state);
                 self.reply.ok();
@@ -385,12 +245,11 @@ impl Session {
     }
 
     fn ping(&mut self, args: Args) {
-        let is_listening = self.reply.protocol == 2 && self.listening.is_listening();
         match args.get(1) {
             _ if args.len() > 2 => {
                 self.reply.error("ERR wrong number of arguments for 'ping' command");
             }
-            text if is_listening => {
+            text if self.is_subscriber() => {
                 self.reply.array(2);
                 self.reply.bulk(b"pong");
                 self.reply.bulk(text.unwrap_or_default());
@@ -415,7 +274,6 @@ impl Session {
     /// Back to how the connection began.
     fn reset(&mut self, state: &mut State) {
         self.leave(state);
-        self.app = None;
         self.database = 0;
         self.reply.protocol = 2;
         self.replies = Replies::On;
@@ -424,7 +282,8 @@ impl Session {
     }
 
     /// Forgets everything that others know of this connection.
-    fn leave(&mut self, state: &mut State) {
+    pub fn leave(&mut self, state: &mut State) {
+        self.user = None;
         self.end_transaction(state);
         self.stop_tracking(state);
         self.stop_listening(state);
@@ -435,8 +294,8 @@ impl Session {
         }
     }
 
-    pub(crate) fn tell_info(&mut self, state: &mut State) {
-        if self.peer.is_some() {
+    fn tell_info(&mut self, state: &mut State) {
+        if self.is_proxy {
             return;
         }
         self.info.database = self.database;
@@ -446,29 +305,6 @@ impl Session {
         let takes_pushes = self.reply.protocol == 3 || self.listening.is_listening();
         self.info.mailbox = takes_pushes.then(|| self.listening.mailbox().clone());
         state.clients.insert(self.id, self.info.clone());
-    }
-
-    /// A blocked command does not wait any more. False if its reply was sent.
-    pub fn give_up(&mut self, number: u64) -> bool {
-        self.app.as_ref().is_some_and(|app| app.lock().give_up(number))
-    }
-
-    /// Messages for this client, if it listens to anything.
-    pub fn messages(&mut self) -> Option<&mut mpsc::Receiver<Message>> {
-        self.listening.messages()
-    }
-
-    /// Whether the client was too slow for its messages.
-    pub fn has_lost_messages(&self) -> bool {
-        self.listening.has_lost()
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        if let Some(app) = self.app.take() {
-            self.leave(&mut app.lock());
-        }
     }
 }
 
@@ -505,15 +341,4 @@ fn may_listeners(spec: &Spec) -> bool {
 fn is_subscription(own: Own) -> bool {
     use Own::{Psubscribe, Punsubscribe, Ssubscribe, Subscribe, Sunsubscribe, Unsubscribe};
     matches!(own, Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe)
-}
-
-/// Whether a CLIENT or CONFIG command also takes effect on the nodes that have keys.
-fn concerns_owners(args: Args) -> bool {
-    let sets_events = args.from(2).any(|word| is(word, config::EVENTS));
-    is(args.at(1), "unblock") || is(args.at(1), "set") && sets_events
-}
-
-/// Whether a word is one of these.
-fn one_of(word: &[u8], words: &[&str]) -> bool {
-    words.iter().any(|it| is(word, it))
 }

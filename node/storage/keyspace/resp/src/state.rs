@@ -1,35 +1,32 @@
-//! What the clients of one app share on this node: its data, its channels, and who waits for
-//! what.
+//! One key space: its store, channels, scripts and blocked commands. Its owner provides the lock.
+
+pub mod channels;
+mod clients;
+pub mod copies;
+pub mod events;
+mod receipts;
+pub mod scripts;
+mod signals;
+pub mod subscribers;
+pub mod waiters;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rung_cache::{Config, Expiry, Key, Object, Store};
+use rung_cache::{Key, LONGEST_KEY, Store};
 
-use crate::arrivals::Arrivals;
-use crate::call::Call;
-use crate::channels::Channels;
-use crate::commands::keys::DATABASES;
-use crate::copies::Copies;
-use crate::counts::Counts;
-use crate::directory::{Directories, Directory, Scope};
-use crate::durable::Durable;
-use crate::events::Events;
-use crate::handover::Handover;
-use crate::moving::Mover;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
-use crate::request::Args;
-use crate::scripts::Scripts;
-use crate::server::{AppFigures, AppRecord};
-use crate::session::{ClientInfo, Statistics};
-use crate::table::{self, Run, Spec};
-use crate::waiters::Waiters;
-
-/// A key by itself, with its database.
-pub type OwnKey = (u8, Box<[u8]>);
+pub use self::clients::{ClientInfo, Statistics};
+pub use self::receipts::{Checkpoint, Receipt};
+use crate::commands::table::{self, Run, Spec};
+use crate::commands::{Call, Counts, DATABASES, OwnKey, Partition};
+use crate::protocol::{Args, Outcome, Refusal, Reply};
+use crate::state::channels::Channels;
+use crate::state::copies::Copies;
+use crate::state::events::Events;
+use crate::state::scripts::Scripts;
+use crate::state::waiters::Waiters;
 
 /// Milliseconds since 1970.
 pub fn now() -> u64 {
@@ -39,94 +36,10 @@ pub fn now() -> u64 {
 /// Passes a message of an app on to other nodes: its name, the channel, the text.
 pub type Tell = Arc<dyn Fn(&str, &[u8], &[u8]) + Send + Sync>;
 
+/// Runs before each write, also in a script, with the command and its database. It may refuse it.
+pub type WriteHook = Box<dyn Fn(&Store, &Spec, Args, u8) -> Outcome + Send>;
+
 /// See the [module](self).
-pub struct App {
-    pub name: String,
-    /// The app has run a script or a slow command, so its lock may be held for seconds.
-    pub may_block: AtomicBool,
-    state: Mutex<State>,
-}
-
-impl App {
-    pub fn new(name: &str, config: Config, tell: Tell, directory: Arc<Directory>) -> Self {
-        let state = State {
-            store: Store::new(config, now()),
-            channels: Channels::default(),
-            waiters: Waiters::default(),
-            watchers: HashMap::new(),
-            clients: BTreeMap::new(),
-            commands: 0,
-            scripts: Scripts::default(),
-            arrivals: None,
-            copies: Copies::new(name, tell),
-            directory,
-            handover: Handover::default(),
-            acting: 0,
-            scope: Scope::default(),
-            counts: Counts::default(),
-            durable: None,
-            events: Events::default(),
-            statistics: Statistics::since(now()),
-            is_admitted: false,
-        };
-        Self { name: name.to_owned(), may_block: AtomicBool::new(false), state: Mutex::new(state) }
-    }
-
-    pub fn figures(&self, app: &str) -> AppFigures {
-        let state = self.lock();
-        let keys = (0..DATABASES).map(|database| state.store.len(database)).sum();
-        AppFigures {
-            app: app.to_owned(),
-            keys,
-            bytes: state.store.used_memory(),
-            limit: state.store.config().limit,
-            clients: state.clients.len(),
-            commands: state.commands,
-            store: state.store.figures(),
-        }
-    }
-
-    /// Removes keys that other nodes have, and gives them to these, if there is a way.
-    pub fn leave_to_others(&self, directory: &Directory, mut mover: Option<Mover>) {
-        let mut from = (!directory.is_all_here()).then_some(0);
-        // A step at a time, so that clients hardly notice.
-        while let Some(tag) = from {
-            let mut state = self.lock();
-            let (keys, next) = state.store.scan(tag, 0);
-            let keys = keys.filter(|key| !directory.is_here(key.name));
-            let keys: Vec<OwnKey> = keys.map(|key| (key.database, key.name.into())).collect();
-            let taken = keys.into_iter().filter_map(|key| {
-                let (object, expiry) = state.store.take(Key::new(key.0, &key.1))?;
-                Some((key, object, expiry))
-            });
-            let taken: Vec<(OwnKey, Object, Expiry)> = taken.collect();
-            state.tell_of_changes();
-            drop(state);
-            if let Some(mover) = &mut mover {
-                taken.iter().for_each(|(key, object, expiry)| mover.send(key, object, *expiry));
-            }
-            from = next;
-        }
-        if let Some(mover) = mover {
-            mover.end();
-        }
-    }
-
-    /// Whether a command has panicked.
-    pub fn is_poisoned(&self) -> bool {
-        self.state.is_poisoned()
-    }
-
-    /// The data, for a short time. The store knows how late it is.
-    pub fn lock(&self) -> MutexGuard<'_, State> {
-        let time = now();
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.store.set_time(time);
-        state.acting = 0;
-        state
-    }
-}
-
 pub struct State {
     pub store: Store,
     pub channels: Channels,
@@ -137,19 +50,15 @@ pub struct State {
     /// Carried out so far.
     pub commands: u64,
     pub scripts: Scripts,
-    /// While keys may come from other nodes.
-    pub arrivals: Option<Arrivals>,
     pub copies: Copies,
     /// The client whose commands are carried out.
     pub acting: u64,
-    /// Which nodes share its keys.
-    pub scope: Scope,
-    /// The owners of its slots. It changes under the lock, so no command sees two.
-    pub directory: Arc<Directory>,
-    pub handover: Handover,
+    /// `None` if the key space is not sharded.
+    pub partition: Option<Arc<dyn Partition>>,
+    pub before_write: Option<WriteHook>,
     pub counts: Counts,
-    /// Set if the effects of commands are logged.
-    pub durable: Option<Durable>,
+    /// Those of resumable sessions, until the owner takes them.
+    pub receipts: Vec<Receipt>,
     pub events: Events,
     pub statistics: Statistics,
     /// A transaction or script has passed the memory check, and is not refused halfway.
@@ -162,20 +71,59 @@ struct Watcher {
 }
 
 impl State {
-    /// What the app asks for, from now on. With another scope its keys are elsewhere, and it
-    /// begins anew.
-    pub fn configure(&mut self, record: &AppRecord, directories: &Directories, is_new: bool) {
-        if std::mem::replace(&mut self.scope, record.scope) != record.scope || is_new {
-            self.store.clear_all();
-            self.arrivals = None;
-            self.all_outdated();
-            self.handover.reset();
-            self.directory = Arc::clone(directories.of(&record.name, record.scope));
-            if self.directory.version().is_some() {
-                self.adopt(Arc::clone(&self.directory));
-            }
+    pub fn new(app: &str, store: Store, tell: Tell) -> Self {
+        Self {
+            store,
+            channels: Channels::default(),
+            waiters: Waiters::default(),
+            watchers: HashMap::new(),
+            clients: BTreeMap::new(),
+            commands: 0,
+            scripts: Scripts::default(),
+            copies: Copies::new(app, tell),
+            acting: 0,
+            partition: None,
+            before_write: None,
+            counts: Counts::default(),
+            receipts: Vec::new(),
+            events: Events::default(),
+            statistics: Statistics::since(now()),
+            is_admitted: false,
         }
-        self.store.configure(record.memory, record.policy);
+    }
+
+    /// Must be called whenever the owner has acquired its lock.
+    #[inline]
+    pub fn begin(&mut self, now: u64) {
+        self.store.set_time(now);
+        self.acting = 0;
+    }
+
+    /// Removes some expired keys. Returns whether more work is due.
+    pub fn tend(&mut self) -> bool {
+        let has_more = self.store.tend(now());
+        self.tell_of_changes();
+        self.sample_memory();
+        has_more
+    }
+
+    /// Updates the peak of the memory use.
+    pub fn sample_memory(&mut self) {
+        self.statistics.peak_memory = self.statistics.peak_memory.max(self.store.used_memory());
+    }
+
+    pub fn key_count(&self) -> usize {
+        (0..DATABASES).map(|database| self.store.len(database)).sum()
+    }
+
+    /// This node's part of the key space, unless it has all keys.
+    fn shard(&self) -> Option<&dyn Partition> {
+        self.partition.as_deref().filter(|it| !it.is_all_here())
+    }
+
+    /// See [`Partition::is_coordinated`].
+    pub(crate) fn is_coordinated(&self) -> bool {
+        self.partition.as_ref().is_some_and(|it| it.is_coordinated())
     }
 
     /// Sends a message to the subscribers on all nodes, and returns their number.
@@ -233,28 +181,20 @@ impl State {
         database: u8,
         reply: &mut Reply,
     ) -> Outcome {
-        // What would push out most of the others has no place.
-        if spec.is(table::WRITES) && args.bytes() > self.store.longest() {
-            return Err(Refusal::NoMemory);
-        }
-        if spec.is(table::WRITES) && self.is_out_of_memory() && spec.adds_data(args) {
-            return Err(Refusal::NoMemory);
-        }
         if spec.is(table::WRITES) {
-            self.check_write(spec, args)?;
-        }
-        if self.arrivals.is_some() && spec.is(table::WRITES) {
-            self.note_written(spec, args, database);
+            self.check_write(spec, args, database)?;
         }
         self.commands += 1;
         if self.counts.are_on() {
-            self.counts.add(spec, args, database, self.store.now());
+            let names = table::key_places(spec, args).into_iter().map(|place| args.at(place));
+            self.counts.add(names, database, self.store.now());
         }
         let start = reply.out.len();
         let outcome = match spec.run {
             Run::Data(run) => {
                 let (store, counts) = (&mut self.store, &mut self.counts);
-                run(&mut Call { store, counts, directory: &self.directory, args, reply, database })
+                let partition = self.partition.as_deref();
+                run(&mut Call { store, counts, partition, args, reply, database })
             }
             Run::Script => self.eval(spec, args, database, reply),
             Run::Own(_) => Err(Refusal::text("ERR this command does not operate on data")),
@@ -266,6 +206,21 @@ impl State {
             self.publish_events(Some((spec, args)));
         }
         outcome
+    }
+
+    #[inline]
+    fn check_write(&mut self, spec: &Spec, args: Args, database: u8) -> Outcome {
+        let bytes = args.bytes();
+        // What would push out most of the others has no place.
+        if bytes > self.store.longest() || self.is_out_of_memory() && spec.adds_data(args) {
+            return Err(Refusal::NoMemory);
+        }
+        let is_long = |place: usize| args.at(place).len() > LONGEST_KEY;
+        if bytes > LONGEST_KEY && table::key_places(spec, args).into_iter().any(is_long) {
+            return Err(Refusal::text("ERR key is longer than 16384 bytes"));
+        }
+        let Some(hook) = &self.before_write else { return Ok(()) };
+        hook(&self.store, spec, args, database)
     }
 
     /// Whether commands that add data are refused.

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::call::{Call, Options, is};
 use crate::commands::strings::may_have;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, Options};
+use crate::protocol::{Outcome, Refusal, is, number};
 
 const NO_KIND: Refusal = Refusal::text(
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but \

@@ -2,10 +2,9 @@
 
 use rung_cache::Expiry;
 
-use crate::call::{Call, is, is_backwards, range, text_range};
 use crate::commands::strings::may_have;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, is_backwards, range, text_range};
+use crate::protocol::{Outcome, Refusal, is, number};
 
 const NO_OFFSET: Refusal = Refusal::text("ERR bit offset is not an integer or out of range");
 

@@ -2,18 +2,26 @@
 
 use rung_cache::{Key, Store};
 
-use crate::counts::Counts;
-use crate::directory::Directory;
-use crate::number;
-use crate::refusal::Refusal;
-use crate::reply::Reply;
-use crate::request::Args;
+use crate::commands::Counts;
+use crate::protocol::{Args, Refusal, Reply, is, number};
+
+/// The part of a sharded key space that one store holds.
+pub trait Partition: Send + Sync {
+    fn is_here(&self, key: &[u8]) -> bool;
+    fn is_all_here(&self) -> bool;
+    /// Whether the other nodes report their subscribers, and hand scripts over with their keys.
+    fn is_coordinated(&self) -> bool;
+    /// The position in this store at which a SCAN cursor continues.
+    fn scan_position(&self, cursor: u64) -> u64;
+    /// The SCAN cursor for a position in this store, or for its end.
+    fn scan_cursor(&self, position: Option<u32>) -> u64;
+}
 
 /// See the [module](self).
 pub struct Call<'a> {
     pub store: &'a mut Store,
     pub counts: &'a mut Counts,
-    pub directory: &'a Directory,
+    pub partition: Option<&'a dyn Partition>,
     pub args: Args<'a>,
     pub reply: &'a mut Reply,
     /// The number of the client's database.
@@ -38,15 +46,7 @@ impl<'a> Call<'a> {
 
     /// The same call with other arguments, for a command that is implemented by another one.
     pub fn with_args<'b>(&'b mut self, args: Args<'b>) -> Call<'b> {
-        let (directory, database) = (self.directory, self.database);
-        Call {
-            store: self.store,
-            counts: self.counts,
-            directory,
-            args,
-            reply: self.reply,
-            database,
-        }
+        Call { store: self.store, counts: self.counts, args, reply: self.reply, ..*self }
     }
 
     pub fn integer(&self, number: usize) -> Result<i64, Refusal> {
@@ -136,11 +136,6 @@ impl<'a> Options<'a> {
     pub fn end(&self) -> Result<(), Refusal> {
         if self.is_done() { Ok(()) } else { Err(Refusal::Syntax) }
     }
-}
-
-/// Whether two words are the same, but for capitals.
-pub fn is(word: &[u8], other: &str) -> bool {
-    word.eq_ignore_ascii_case(other.as_bytes())
 }
 
 /// The part of something with a length that a first and a last index mean; from the end, if

@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::app::OwnKey;
-use crate::request::Args;
-use crate::table::{Spec, key_places};
+/// A key by itself, with its database.
+pub type OwnKey = (u8, Box<[u8]>);
 
 /// For how many milliseconds commands are counted at most.
 const LONGEST: u64 = 60_000;
@@ -31,15 +30,15 @@ impl Counts {
     }
 
     /// Notes what a command is about.
-    pub fn add(&mut self, spec: &Spec, args: Args, database: u8, now: u64) {
+    pub fn add<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, database: u8, now: u64) {
         let Some(keys) = &mut self.keys else { return };
         if now > self.until {
             // Nobody has come back for them.
             self.keys = None;
             return;
         }
-        for place in key_places(spec, args) {
-            let key = (database, args.at(place).into());
+        for name in names {
+            let key = (database, name.into());
             if keys.len() < MOST || keys.contains_key(&key) {
                 *keys.entry(key).or_default() += 1;
             }

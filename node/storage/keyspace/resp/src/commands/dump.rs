@@ -2,9 +2,9 @@
 
 use rung_cache::Expiry;
 
-use crate::call::Call;
+use crate::commands::Call;
+use crate::protocol::{Outcome, Refusal};
 use crate::rdb::{self, DecodeError};
-use crate::refusal::{Outcome, Refusal};
 
 pub fn dump(call: &mut Call) -> Outcome {
     let payload = call.store.get(call.key(1)).map(rdb::dump);

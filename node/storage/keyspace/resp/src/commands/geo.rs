@@ -5,13 +5,9 @@ pub mod search;
 
 use rung_cache::SortedSet;
 
-use crate::call::{Call, is};
 use crate::commands::geo::hash::Point;
-use crate::commands::sorted_sets;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
-use crate::request::OwnArgs;
+use crate::commands::{Call, sorted_sets};
+use crate::protocol::{Outcome, OwnArgs, Refusal, Reply, is, number};
 
 fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Refusal> {
     let degrees = |word| number::float(word).ok_or(Refusal::NotAFloat);

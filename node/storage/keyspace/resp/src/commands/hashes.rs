@@ -2,10 +2,9 @@
 
 use rung_cache::{Collection, Hash};
 
-use crate::call::Call;
+use crate::commands::Call;
 use crate::commands::scan::{element_scan, picked};
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::protocol::{Outcome, Refusal, number};
 
 fn set_fields(call: &mut Call) -> Result<usize, Refusal> {
     if !call.args.len().is_multiple_of(2) {

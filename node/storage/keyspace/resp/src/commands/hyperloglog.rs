@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use rung_cache::Expiry;
 
-use crate::call::Call;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::Call;
+use crate::protocol::{Outcome, Refusal};
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;

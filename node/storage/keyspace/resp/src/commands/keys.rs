@@ -2,11 +2,8 @@
 
 use rung_cache::{Collection, Expiry, Key, Kind, Object, Store, Value};
 
-use crate::call::{Call, is};
-use crate::glob::matches;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
-use crate::table;
+use crate::commands::{Call, subcommands};
+use crate::protocol::{Outcome, Refusal, is, matches, number};
 
 /// How many databases there are.
 pub const DATABASES: u8 = 16;
@@ -257,8 +254,7 @@ pub fn scan(call: &mut Call) -> Outcome {
             return Err(Refusal::Syntax);
         }
     }
-    let member = call.directory.version().and(call.directory.here());
-    let cursor = member.map_or(cursor, |_| call.directory.read_cursor(cursor).1.into());
+    let cursor = call.partition.map_or(cursor, |it| it.scan_position(cursor));
     let Ok(tag) = u32::try_from(cursor) else {
         call.reply.array(2);
         call.reply.bulk(b"0");
@@ -275,11 +271,8 @@ pub fn scan(call: &mut Call) -> Outcome {
         });
     }
     call.reply.array(2);
-    call.reply.bulk_int(match (member, next) {
-        (Some(member), Some(tag)) => call.directory.cursor(member, tag) as i64,
-        (Some(member), None) => call.directory.cursor(member + 1, 0) as i64,
-        (None, next) => next.unwrap_or(0).into(),
-    });
+    let next = call.partition.map_or(next.unwrap_or(0).into(), |it| it.scan_cursor(next));
+    call.reply.bulk_int(next as i64);
     call.reply.array(found.len());
     found.iter().for_each(|name| call.reply.bulk(name));
     Ok(())
@@ -397,8 +390,6 @@ pub fn memory(call: &mut Call) -> Outcome {
 }
 
 pub fn help(call: &mut Call) -> Outcome {
-    if let Some(spec) = table::find(call.arg(0)) {
-        call.reply.help(spec);
-    }
+    subcommands::help(call.args, call.reply);
     Ok(())
 }

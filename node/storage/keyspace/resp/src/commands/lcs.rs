@@ -1,8 +1,7 @@
 //! LCS: the longest common subsequence of two strings.
 
-use crate::call::Call;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
+use crate::commands::Call;
+use crate::protocol::{Outcome, Refusal, Reply};
 
 /// The cells of the table of prefix pairs, of four bytes each, that Redis allows.
 const MAX_CELLS: usize = 128 * 1024 * 1024;

@@ -2,8 +2,8 @@
 
 use rung_cache::{Collection, Key, List};
 
-use crate::call::{Call, Options, is, range};
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, Options, range};
+use crate::protocol::{Outcome, Refusal, is};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum End {

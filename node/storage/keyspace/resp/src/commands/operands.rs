@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use rung_cache::{Collection, Key, Object, Set, SortedSet, Store, Value};
 
-use crate::refusal::Refusal;
+use crate::protocol::Refusal;
 
 /// An input of a set operation. The members of a plain set have the score 1.
 #[derive(Clone, Copy)]

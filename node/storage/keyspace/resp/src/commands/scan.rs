@@ -4,10 +4,8 @@ use std::collections::HashMap;
 
 use rung_cache::{Collection, Cursor};
 
-use crate::call::Call;
-use crate::glob::matches;
-use crate::refusal::Refusal;
-use crate::reply::Reply;
+use crate::commands::Call;
+use crate::protocol::{Refusal, Reply, matches};
 
 /// A scan of the elements of a collection.
 pub struct Scan<'a> {

@@ -2,11 +2,11 @@
 
 use rung_cache::{Collection, Expiry, Key, Set, Store};
 
-use crate::call::Call;
 use crate::commands::lists::counted_keys;
 use crate::commands::operands::{self, Operand, difference, intersection};
 use crate::commands::scan::{element_scan, picked};
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, Options};
+use crate::protocol::{Outcome, Refusal};
 
 type Members = Vec<Box<[u8]>>;
 
@@ -191,7 +191,7 @@ pub fn sdiffstore(call: &mut Call) -> Outcome {
 }
 
 /// LIMIT of a command that counts what sets have in common.
-pub fn card_limit(options: &mut crate::call::Options) -> Result<usize, Refusal> {
+pub fn card_limit(options: &mut Options) -> Result<usize, Refusal> {
     let mut limit = 0;
     while !options.is_done() {
         if options.left() < 2 || !options.take("limit") {

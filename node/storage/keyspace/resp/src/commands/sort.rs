@@ -4,10 +4,8 @@ use std::cmp::Ordering;
 
 use rung_cache::{Collection, Expiry, Key, List, Object, Value};
 
-use crate::call::{Call, is};
-use crate::number::{self, integer};
-use crate::refusal::{Outcome, Refusal};
-use crate::request::Args;
+use crate::commands::Call;
+use crate::protocol::{Args, Outcome, Refusal, integer, is, number};
 
 struct Request<'a> {
     by: Option<&'a [u8]>,
@@ -72,7 +70,7 @@ fn look_up(call: &mut Call, pattern: &[u8], element: &[u8]) -> Result<Option<Vec
     let rest = &pattern[star + 1..];
     let arrow = rest.windows(2).position(|it| it == b"->").filter(|at| at + 2 < rest.len());
     let name = [&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]].concat();
-    if !call.directory.is_here(&name) {
+    if call.partition.is_some_and(|it| !it.is_here(&name)) {
         return Err(Refusal::CrossSlot);
     }
     Ok(match (call.store.get(Key::new(call.database, &name)), arrow) {

@@ -2,13 +2,12 @@
 
 use rung_cache::{Collection, Key, Kind, SortedSet};
 
-use crate::call::{Call, Options, is};
 use crate::commands::operands::{self, difference, intersection};
 use crate::commands::sets::card_limit;
 use crate::commands::sorted_ranges::store;
 use crate::commands::sorted_sets::write_members;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, Options};
+use crate::protocol::{Outcome, Refusal, is, number};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Combine {

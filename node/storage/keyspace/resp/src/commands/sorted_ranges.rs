@@ -4,10 +4,9 @@ use std::ops::Range;
 
 use rung_cache::{Collection, Expiry, SortedSet};
 
-use crate::call::{Call, Options, range};
 use crate::commands::sorted_sets::write_members;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, Options, range};
+use crate::protocol::{Outcome, Refusal, number};
 
 /// One end of a part.
 #[derive(Clone, Copy)]

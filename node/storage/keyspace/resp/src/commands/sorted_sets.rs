@@ -2,12 +2,10 @@
 
 use rung_cache::{Collection, Key, SortedSet};
 
-use crate::call::{Call, Options, is};
 use crate::commands::lists::{counted_keys, pop_count};
 use crate::commands::scan::{element_scan, picked};
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
+use crate::commands::{Call, Options};
+use crate::protocol::{Outcome, Refusal, Reply, is, number};
 
 const NO_SCORE: Refusal = Refusal::text("ERR resulting score is not a number (NaN)");
 

@@ -8,9 +8,8 @@ pub mod read;
 use rung_cache::stream::{BLOCK_ENTRIES, Fields, GroupMut, History, Log, Retain, Stream, StreamId};
 use rung_cache::{Change, Collection, Key};
 
-use crate::call::{Call, Options, is};
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
+use crate::commands::{Call, Options};
+use crate::protocol::{Outcome, Refusal, Reply, is};
 
 const INVALID_ID: Refusal =
     Refusal::text("ERR Invalid stream ID specified as stream command argument");

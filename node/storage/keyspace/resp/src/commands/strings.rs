@@ -2,9 +2,8 @@
 
 use rung_cache::{Expiry, Value};
 
-use crate::call::{Call, Options, is_backwards, text_range};
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, Options, is_backwards, text_range};
+use crate::protocol::{Outcome, Refusal, number};
 
 /// The longest text that there can be.
 const LONGEST: usize = 512 * 1024 * 1024;

@@ -5,14 +5,12 @@ use std::sync::LazyLock;
 
 use foldhash::fast::FixedState;
 
-use crate::call::{Call, is};
+use crate::commands::subcommands::PARTS;
 use crate::commands::{
-    bitfield, bits, dump, geo, hashes, hyperloglog, keys, lcs, lists, sets, sort, sorted_algebra,
-    sorted_ranges, sorted_sets, streams, strings, texts, top,
+    Call, bitfield, bits, dump, geo, hashes, hyperloglog, keys, lcs, lists, sets, sort,
+    sorted_algebra, sorted_ranges, sorted_sets, streams, strings, texts, top,
 };
-use crate::number::integer;
-use crate::refusal::Outcome;
-use crate::request::Args;
+use crate::protocol::{Args, Outcome, integer, is};
 
 /// What a command is like, as COMMAND tells.
 pub const READS: u8 = 1;
@@ -369,77 +367,6 @@ const ADD_DATA: &str = "append bitfield bitop blmove brpoplpush copy decr decrby
     texts.add texts.put texts.subtract xadd xsetid zadd zdiffstore zincrby zinterstore zrangestore \
     zunionstore";
 
-/// Commands with their parts, and how many words each takes.
-static PARTS: &[(&str, &str, i8)] = &[
-    ("client", "caching", 3),
-    ("client", "getname", 2),
-    ("client", "getredir", 2),
-    ("client", "help", 2),
-    ("client", "id", 2),
-    ("client", "info", 2),
-    ("client", "kill", -3),
-    ("client", "list", -2),
-    ("client", "no-evict", 3),
-    ("client", "no-touch", 3),
-    ("client", "reply", 3),
-    ("client", "setinfo", 4),
-    ("client", "setname", 3),
-    ("client", "tracking", -3),
-    ("client", "trackinginfo", 2),
-    ("client", "unblock", -3),
-    ("cluster", "help", 2),
-    ("cluster", "info", 2),
-    ("cluster", "keyslot", 3),
-    ("cluster", "myid", 2),
-    ("cluster", "nodes", 2),
-    ("cluster", "replicas", 3),
-    ("cluster", "shards", 2),
-    ("cluster", "slots", 2),
-    ("command", "count", 2),
-    ("command", "docs", -2),
-    ("command", "getkeys", -3),
-    ("command", "help", 2),
-    ("command", "info", -2),
-    ("command", "list", 2),
-    ("config", "get", -3),
-    ("config", "help", 2),
-    ("config", "resetstat", 2),
-    ("config", "set", -4),
-    ("memory", "help", 2),
-    ("memory", "usage", -3),
-    ("object", "encoding", 3),
-    ("object", "freq", 3),
-    ("object", "help", 2),
-    ("object", "idletime", 3),
-    ("object", "refcount", 3),
-    ("pubsub", "channels", -2),
-    ("pubsub", "help", 2),
-    ("pubsub", "numpat", 2),
-    ("pubsub", "numsub", -2),
-    ("pubsub", "shardchannels", -2),
-    ("pubsub", "shardnumsub", -2),
-    ("script", "exists", -3),
-    ("script", "flush", -2),
-    ("script", "help", 2),
-    ("script", "load", 3),
-    ("xgroup", "create", -5),
-    ("xgroup", "createconsumer", 5),
-    ("xgroup", "delconsumer", 5),
-    ("xgroup", "destroy", 4),
-    ("xgroup", "help", 2),
-    ("xgroup", "setid", -5),
-    ("xinfo", "consumers", 4),
-    ("xinfo", "groups", 3),
-    ("xinfo", "help", 2),
-    ("xinfo", "stream", -3),
-];
-
-/// The parts of a command.
-pub fn parts(spec: &Spec) -> impl Iterator<Item = &'static str> + Clone {
-    let name = spec.name;
-    PARTS.iter().filter(move |(command, ..)| *command == name).map(|(_, part, _)| *part)
-}
-
 /// What is wrong with the part that the words name.
 ///
 /// # Errors
@@ -511,7 +438,7 @@ pub fn key_places(spec: &Spec, args: Args) -> Vec<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::OwnArgs;
+    use crate::protocol::OwnArgs;
 
     #[test]
     fn commands_are_found_by_name_and_their_keys_by_place() {
@@ -527,8 +454,7 @@ mod tests {
             ("bitop and t a b", vec![2, 3, 4]),
             ("ping", vec![]),
         ] {
-            let mut args = OwnArgs::default();
-            line.split(' ').for_each(|word| args.push(word.as_bytes()));
+            let args = OwnArgs::of(line.split(' '));
             let spec = find(args.args().at(0)).unwrap();
             assert_eq!(key_places(spec, args.args()), wanted, "{line}");
         }

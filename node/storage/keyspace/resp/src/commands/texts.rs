@@ -6,9 +6,8 @@ use std::hash::{BuildHasher, Hasher};
 use foldhash::fast::FixedState;
 use rung_cache::{Expiry, Value};
 
-use crate::call::Call;
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::Call;
+use crate::protocol::{Outcome, Refusal, number};
 
 /// Up to so many seconds a time is counted from now on, beyond that since 1970.
 const LONGEST_FROM_NOW: i64 = 60 * 60 * 24 * 30;

@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 
 use rung_cache::Key;
 
-use crate::app::OwnKey;
-use crate::call::{Call, is};
-use crate::refusal::{Outcome, Refusal};
+use crate::commands::{Call, OwnKey};
+use crate::protocol::{Outcome, Refusal, is};
 
 /// Keys that each node names.
 const NAMED: usize = 50;

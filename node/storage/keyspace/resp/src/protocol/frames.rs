@@ -31,7 +31,7 @@ pub fn end(bytes: &[u8], start: usize) -> Option<usize> {
 fn head(bytes: &[u8], start: usize) -> Option<(u8, i64, usize)> {
     let line = bytes.get(start..)?;
     let length = line.iter().position(|byte| *byte == b'\n')?;
-    let number = line.get(1..length.checked_sub(1)?).and_then(crate::number::integer);
+    let number = line.get(1..length.checked_sub(1)?).and_then(super::number::integer);
     Some((line[0], number.unwrap_or(0), start + length + 1))
 }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use rung_cache::WrongKind;
 
-use crate::request::Args;
+use crate::protocol::Args;
 
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 pub enum Refusal {

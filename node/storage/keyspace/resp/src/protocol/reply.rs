@@ -1,7 +1,6 @@
 //! Writes replies, in the version of the protocol that the client chose.
 
-use crate::number::write_float;
-use crate::table::{self, Spec};
+use crate::protocol::number::write_float;
 
 /// Replies that were not sent yet.
 pub struct Reply {
@@ -132,14 +131,11 @@ impl Reply {
         }
     }
 
-    /// Names the parts of a command.
-    pub fn help(&mut self, spec: &Spec) {
-        let parts = table::parts(spec);
-        self.array(parts.clone().count() + 1);
-        let name = spec.name.to_uppercase();
-        let begins = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-        self.simple(&begins);
-        parts.for_each(|part| self.simple(&part.to_uppercase()));
+    /// The reply to TIME, from milliseconds since 1970.
+    pub fn time(&mut self, now: u64) {
+        self.array(2);
+        self.bulk_int((now / 1000) as i64);
+        self.bulk_int((now % 1000 * 1000) as i64);
     }
 
     /// A text for people.
@@ -153,4 +149,12 @@ impl Reply {
             self.bulk(text.as_bytes());
         }
     }
+}
+
+/// Appends a request, which has the form of an array reply.
+pub fn write_request(out: &mut Vec<u8>, words: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
+    let mut request = Reply { out: std::mem::take(out), protocol: 2 };
+    request.array(words.len());
+    words.for_each(|word| request.bulk(word.as_ref()));
+    *out = request.out;
 }

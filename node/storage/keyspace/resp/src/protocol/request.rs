@@ -28,6 +28,10 @@ impl<'a> Args<'a> {
         self.spans.len()
     }
 
+    pub fn is_empty(self) -> bool {
+        self.spans.is_empty()
+    }
+
     /// The word with that number. There must be one, as commands look at their number first.
     #[inline]
     pub fn at(self, number: usize) -> &'a [u8] {
@@ -52,9 +56,7 @@ impl<'a> Args<'a> {
     }
 
     pub fn to_owned(self) -> OwnArgs {
-        let mut own = OwnArgs::default();
-        self.from(0).for_each(|word| own.push(word));
-        own
+        OwnArgs::of(self.from(0))
     }
 }
 
@@ -66,6 +68,12 @@ pub struct OwnArgs {
 }
 
 impl OwnArgs {
+    pub fn of(words: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
+        let mut args = Self::default();
+        words.into_iter().for_each(|word| args.push(word.as_ref()));
+        args
+    }
+
     pub fn push(&mut self, word: &[u8]) {
         let start = self.buffer.len() as u32;
         self.buffer.extend_from_slice(word);
@@ -79,6 +87,16 @@ impl OwnArgs {
     pub fn bytes(&self) -> usize {
         self.buffer.len() + self.spans.len() * size_of::<Span>()
     }
+}
+
+/// Whether two words are the same, but for capitals.
+pub fn is(word: &[u8], other: &str) -> bool {
+    word.eq_ignore_ascii_case(other.as_bytes())
+}
+
+/// Whether a word is one of these.
+pub fn one_of(word: &[u8], words: &[&str]) -> bool {
+    words.iter().any(|it| is(word, it))
 }
 
 /// What is wrong with a request; the connection ends after it.
@@ -186,7 +204,7 @@ fn length(
     if line.len() < end + 2 {
         return Ok(None);
     }
-    Ok(Some((crate::number::integer(&line[..end]), start + end + 2)))
+    Ok(Some((super::number::integer(&line[..end]), start + end + 2)))
 }
 
 /// Words between spaces, in quotes if need be.

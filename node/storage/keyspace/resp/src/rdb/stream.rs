@@ -15,7 +15,7 @@ use super::DecodeError::Malformed;
 use super::reader::Reader;
 use super::writer::{Listpack, Writer};
 use super::{Decoded, STREAM_1, STREAM_3, ensure, packed};
-use crate::number::integer;
+use crate::protocol::integer;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;

@@ -1,52 +1,27 @@
 //! What clients ask about the commands and the scripts.
 
-use crate::app::{App, State};
-use crate::request::Args;
-use crate::scripts;
-use crate::session::{Session, one_of};
-use crate::table::{self, COMMANDS, FAST, MOVABLE, READS, Run, Spec, WAITS, WRITES};
-
-use std::sync::Arc;
+use crate::commands::subcommands::help;
+use crate::commands::table::{self, COMMANDS, FAST, MOVABLE, READS, Run, Spec, WAITS, WRITES};
+use crate::protocol::{Args, OwnArgs, one_of};
+use crate::session::Session;
+use crate::state::{State, scripts};
 
 pub(super) fn text(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }
 
 impl Session {
-    /// The client works on the data of an app from now on.
-    pub(crate) fn enter(&mut self, app: Arc<App>) {
-        if self.app.as_ref().is_some_and(|old| Arc::ptr_eq(old, &app)) {
-            return;
+    /// The client works on the data of an app from now on. It must have left any other.
+    pub fn enter(&mut self, app: &str, state: &mut State) {
+        if self.user.replace(app.to_owned()).is_none() {
+            state.statistics.connections += 1;
+            self.tell_info(state);
         }
-        if let Some(old) = self.app.take() {
-            self.leave(&mut old.lock());
-        }
-        // Streams to other nodes belong to the previous app.
-        self.errands.outboxes.clear();
-        let mut state = app.lock();
-        state.statistics.connections += 1;
-        self.tell_info(&mut state);
-        drop(state);
-        self.app = Some(app);
-    }
-
-    /// What HELLO says beside the password.
-    pub(crate) fn introduce(&mut self, protocol: Option<u8>, name: Option<String>) {
-        self.reply.protocol = protocol.unwrap_or(self.reply.protocol);
-        self.info.name = name.unwrap_or_else(|| std::mem::take(&mut self.info.name));
-        self.info.protocol = self.reply.protocol;
     }
 
     /// What a client is told to speak with.
     pub(crate) fn mode(&self) -> &'static str {
         if self.cluster.is_some() { "cluster" } else { "standalone" }
-    }
-
-    /// Names the parts of a command, for HELP and for what makes no sense.
-    pub(super) fn help(&mut self, args: Args) {
-        if let Some(spec) = table::find(args.at(0)) {
-            self.reply.help(spec);
-        }
     }
 
     pub(super) fn script(&mut self, args: Args, state: &mut State) {
@@ -64,12 +39,12 @@ impl Session {
             }
             "flush" => {
                 state.scripts.clear();
-                if self.peer.is_none() && self.directory.version().is_some() {
+                if !self.is_proxy && state.is_coordinated() {
                     state.copies.tell_others(scripts::FLUSH_CHANNEL, b"");
                 }
                 self.reply.ok();
             }
-            _ => self.help(args),
+            _ => help(args, &mut self.reply),
         }
     }
 
@@ -99,7 +74,7 @@ impl Session {
             // Those who want to be helpful can do without.
             Some("docs") => self.reply.map(0),
             Some("getkeys") if args.len() > 2 => self.keys_of(args),
-            _ => self.help(args),
+            _ => help(args, &mut self.reply),
         }
     }
 
@@ -110,8 +85,7 @@ impl Session {
         if !spec.takes(args.len() - 2) {
             return self.reply.error("ERR Invalid number of arguments specified for command");
         }
-        let mut words = crate::request::OwnArgs::default();
-        args.from(2).for_each(|word| words.push(word));
+        let words = OwnArgs::of(args.from(2));
         let places = table::key_places(spec, words.args());
         if places.is_empty() {
             let is_wrong = spec.is(MOVABLE);

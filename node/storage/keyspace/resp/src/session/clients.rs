@@ -2,37 +2,14 @@
 
 use tokio::sync::mpsc;
 
-use crate::app::State;
-use crate::call::is;
-use crate::channels::Mailbox;
-use crate::number::integer;
-use crate::refusal::{Outcome, Refusal};
-use crate::request::Args;
+use crate::commands::subcommands::help;
+use crate::protocol::{Args, Outcome, Refusal, integer, is, one_of};
 use crate::session::about::text;
-use crate::session::{Session, Step, one_of};
-use crate::waiters::ClientId;
+use crate::session::resume::Resumable;
+use crate::session::{Session, Step};
+use crate::state::{ClientInfo, State};
 
-const NO_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
-
-/// What other connections know of a connection.
-#[derive(Clone, Default)]
-pub struct ClientInfo {
-    pub address: String,
-    pub local_address: String,
-    pub name: String,
-    pub library: String,
-    pub version: String,
-    pub database: u8,
-    pub protocol: u8,
-    /// Milliseconds since 1970.
-    pub since: u64,
-    /// The numbers of its channels, patterns and shard channels.
-    pub subscriptions: [usize; 3],
-    /// Set while it can receive messages that are not replies.
-    pub mailbox: Option<Mailbox>,
-    /// Closes the connection.
-    pub kill: Option<mpsc::Sender<()>>,
-}
+pub const NO_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
 impl ClientInfo {
     fn is_subscriber(&self) -> bool {
@@ -64,7 +41,15 @@ pub enum Replies {
     SkipNext,
 }
 
-fn is_plain(word: &[u8]) -> bool {
+/// What [`Session::mute`] has set aside.
+pub struct Muted {
+    mode: Replies,
+    start: usize,
+    /// A blocked command must not put a discarded reply into a receipt.
+    resumable: Option<Resumable>,
+}
+
+pub fn is_plain(word: &[u8]) -> bool {
     word.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
@@ -82,26 +67,11 @@ impl Session {
     pub fn on_kill(&mut self) -> mpsc::Receiver<()> {
         let (kill, killed) = mpsc::channel(1);
         self.info.kill = Some(kill);
-        if let Some(app) = self.app.clone().filter(|_| self.resumable.is_some()) {
-            self.tell_info(&mut app.lock());
-        }
         killed
     }
 
-    pub fn set_local_address(&mut self, address: String) {
-        self.info.local_address = address;
-    }
-
-    /// The client on whose behalf the session runs.
-    pub(super) fn client_id(&self) -> ClientId {
-        match self.peer.and_then(|origin| origin.client) {
-            Some((node, id)) => (Some(node), id),
-            None => (None, self.id),
-        }
-    }
-
     fn user(&self) -> &str {
-        self.app.as_ref().map_or("", |app| &app.name)
+        self.user.as_deref().unwrap_or_default()
     }
 
     pub(super) fn client(&mut self, args: Args, state: &mut State) -> Option<Step> {
@@ -137,7 +107,7 @@ impl Session {
             "getredir" => self.reply.int(self.tracking.redirect_id()),
             "no-evict" | "no-touch" if one_of(args.at(2), &["on", "off"]) => self.reply.ok(),
             "no-evict" | "no-touch" => return Err(Refusal::Syntax),
-            _ => self.help(args),
+            _ => help(args, &mut self.reply),
         }
         Ok(None)
     }
@@ -238,7 +208,7 @@ impl Session {
         };
         // The ID is of the node that this session's client is connected to.
         let id = integer(args.at(2)).ok_or(Refusal::NotAnInteger)?;
-        self.reply.flag(state.unblock((self.client_id().0, id as u64), error));
+        self.reply.flag(state.unblock((self.client.0, id as u64), error));
         Ok(())
     }
 
@@ -259,34 +229,38 @@ impl Session {
         Ok(())
     }
 
-    /// Runs a command and discards its reply, wherever and whenever that is produced.
-    #[cold]
-    pub(super) fn muted_command(&mut self, args: Args, state: Option<&mut State>) -> Option<Step> {
-        let (mode, start, errands) = (self.replies, self.reply.out.len(), self.errands.list.len());
-        if mode == Replies::SkipNext {
-            self.replies = Replies::On;
+    /// Precedes each command. `None` unless the client has turned its reply off.
+    #[inline]
+    pub fn mute(&mut self) -> Option<Muted> {
+        let mode = self.replies;
+        match mode {
+            Replies::On => return None,
+            Replies::SkipNext => self.replies = Replies::On,
+            Replies::Off => {}
         }
-        // A blocked command must not put a discarded reply into a receipt.
-        let resumable = self.resumable.take();
-        let mut step = self.command(args, state);
-        self.resumable = resumable;
-        if step.as_ref().is_some_and(Step::repeats_command) {
-            self.replies = mode;
-            return step;
+        Some(Muted { mode, start: self.reply.out.len(), resumable: self.resumable.take() })
+    }
+
+    /// Follows a muted command. Returns whether its reply is discarded.
+    #[cold]
+    pub fn unmute(&mut self, muted: Muted, args: Args, step: &mut Option<Step>) -> bool {
+        self.resumable = muted.resumable;
+        if matches!(step, Some(Step::Later)) {
+            self.replies = muted.mode;
+            return false;
         }
         let name = args.at(0).to_ascii_lowercase();
         let turns_on = name == b"client" && args.len() == 3 && is(args.at(1), "reply");
         // Confirmations of subscriptions are pushes, not replies.
         if name.ends_with(b"subscribe") || name == b"reset" || turns_on && is(args.at(2), "on") {
-            return step;
+            return false;
         }
-        self.reply.out.truncate(start);
-        self.errands.list.iter_mut().skip(errands).for_each(|errand| errand.is_muted = true);
-        match &mut step {
+        self.reply.out.truncate(muted.start);
+        match step {
             Some(Step::Wait(waiting)) => waiting.is_muted = true,
             Some(Step::Login(login)) => login.is_muted = true,
             _ => {}
         }
-        step
+        true
     }
 }

@@ -3,11 +3,10 @@
 
 use std::net::SocketAddr;
 
-use crate::call::is;
-use crate::directory::{SLOTS, slot};
-use crate::request::Args;
-use crate::scripts::hash;
+use crate::commands::subcommands::help;
+use crate::protocol::{Args, SLOTS, is, slot};
 use crate::session::Session;
+use crate::state::scripts::hash;
 
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 
@@ -40,7 +39,7 @@ impl Session {
         } else if is(word, "info") {
             self.reply.verbatim(&about());
         } else {
-            self.help(args);
+            help(args, &mut self.reply);
         }
     }
 

@@ -2,13 +2,13 @@
 
 use rung_cache::Policy;
 
-use crate::app::State;
-use crate::commands::keys::DATABASES;
-use crate::events::Classes;
-use crate::glob::matches;
-use crate::request::Args;
+use crate::commands::DATABASES;
+use crate::commands::subcommands::help;
+use crate::protocol::{Args, matches};
 use crate::session::Session;
 use crate::session::about::text;
+use crate::state::State;
+use crate::state::events::Classes;
 
 pub const EVENTS: &str = "notify-keyspace-events";
 
@@ -53,7 +53,7 @@ impl Session {
             "set" if args.len().is_multiple_of(2) => self.set_config(args, state),
             "set" => self.reply.error("ERR syntax error"),
             "resetstat" => self.reply.ok(),
-            _ => self.help(args),
+            _ => help(args, &mut self.reply),
         }
     }
 

@@ -2,35 +2,11 @@
 
 use std::fmt::{Display, Write};
 
-use crate::app::State;
-use crate::commands::keys::DATABASES;
-use crate::request::Args;
-use crate::scripts::hash;
-use crate::server::REDIS_VERSION;
+use crate::commands::DATABASES;
+use crate::protocol::{Args, one_of};
 use crate::session::config::policy_name;
-use crate::session::{Session, one_of};
-
-pub struct Statistics {
-    /// Milliseconds since 1970.
-    started_at: u64,
-    run_id: String,
-    pub connections: u64,
-    peak_memory: usize,
-}
-
-impl Statistics {
-    pub fn since(started_at: u64) -> Self {
-        let run_id = hash(&rand::random::<[u8; 16]>());
-        Self { started_at, run_id, connections: 0, peak_memory: 0 }
-    }
-}
-
-impl State {
-    /// Updates the peak of the memory use.
-    pub fn sample_memory(&mut self) {
-        self.statistics.peak_memory = self.statistics.peak_memory.max(self.store.used_memory());
-    }
-}
+use crate::session::{REDIS_VERSION, Session};
+use crate::state::State;
 
 /// A size such as `1.50M`.
 fn human(bytes: usize) -> String {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tokio::sync::mpsc;
 
-use crate::app::State;
-use crate::channels::{Mailbox, Message, sharded};
-use crate::refusal::Refusal;
-use crate::request::Args;
+use crate::commands::subcommands::help;
+use crate::protocol::{Args, Refusal};
 use crate::session::Session;
+use crate::state::State;
+use crate::state::channels::{Mailbox, Message, sharded};
 
 /// What a client subscribes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl Session {
                 }
             }
             b"numpat" => self.reply.count(state.channels.totals.patterns),
-            _ => self.help(args),
+            _ => help(args, &mut self.reply),
         }
     }
 }

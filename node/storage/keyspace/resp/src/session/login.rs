@@ -4,13 +4,10 @@ use std::sync::Arc;
 
 use rung_scram::Users;
 
-use crate::app::App;
-use crate::call::is;
-use crate::number::integer;
-use crate::refusal::Refusal;
-use crate::request::Args;
-use crate::server::Shared;
-use crate::session::{Session, Step};
+use crate::protocol::{Args, Refusal, integer, is};
+use crate::session::clients::{NO_NAME, is_plain};
+use crate::session::{REDIS_VERSION, Session, Step};
+use crate::state::State;
 
 /// What a client says of itself.
 pub struct Login {
@@ -25,12 +22,8 @@ pub struct Login {
 
 impl Login {
     pub fn new(user: &str, password: &str) -> Self {
-        Self {
-            user: Some(user.to_owned()),
-            password: password.into(),
-            hello: None,
-            is_muted: false,
-        }
+        let (user, password) = (Some(user.to_owned()), password.into());
+        Self { user, password, hello: None, is_muted: false }
     }
 }
 
@@ -38,11 +31,6 @@ impl Login {
 pub struct Hello {
     protocol: Option<u8>,
     name: Option<String>,
-}
-
-/// The app whose password it is.
-pub async fn check(shared: &Arc<Shared>, login: &Login) -> Option<Arc<App>> {
-    shared.app(&find_user(shared.users(), login).await?)
 }
 
 /// The name of the app whose password it is.
@@ -82,7 +70,7 @@ impl Session {
             Ok((hello, Some((user, password)))) => {
                 return Some(Step::Login(login(Some(user), password, Some(hello))));
             }
-            Ok((hello, None)) if self.app.is_some() => self.greet(hello),
+            Ok((hello, None)) if self.user.is_some() => self.greet(hello),
             Ok(_) => self.reply.error(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise \
                  the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the \
@@ -92,27 +80,32 @@ impl Session {
         None
     }
 
-    /// The password was right, or was none.
-    pub fn logged_in(&mut self, login: Login, app: Option<Arc<App>>) {
-        let Some(app) = app else {
-            let text = "WRONGPASS invalid username-password pair or user is disabled.";
-            return self.reply.error(text);
-        };
-        self.enter(Arc::clone(&app));
-        match login.hello {
-            Some(hello) => self.greet(hello),
-            None => self.reply.ok(),
+    /// Completes a login, with the app whose password it was, if any.
+    pub fn logged_in(&mut self, login: Login, app: Option<(&str, &mut State)>) {
+        let start = self.reply.out.len();
+        if let Some((app, state)) = app {
+            self.enter(app, state);
+            match login.hello {
+                Some(hello) => self.greet(hello),
+                None => self.reply.ok(),
+            }
+            self.tell_info(state);
+        } else {
+            self.reply.error("WRONGPASS invalid username-password pair or user is disabled.");
         }
-        self.tell_info(&mut app.lock());
+        if login.is_muted {
+            self.reply.out.truncate(start);
+        }
     }
 
     fn greet(&mut self, hello: Hello) {
-        self.introduce(hello.protocol, hello.name);
+        self.reply.protocol = hello.protocol.unwrap_or(self.reply.protocol);
+        self.info.name = hello.name.unwrap_or_else(|| std::mem::take(&mut self.info.name));
         self.reply.map(7);
         self.reply.bulk(b"server");
         self.reply.bulk(b"redis");
         self.reply.bulk(b"version");
-        self.reply.bulk(crate::server::REDIS_VERSION.as_bytes());
+        self.reply.bulk(REDIS_VERSION.as_bytes());
         self.reply.bulk(b"proto");
         self.reply.int(self.reply.protocol.into());
         self.reply.bulk(b"id");
@@ -152,10 +145,8 @@ fn parse_hello(args: Args) -> Result<(Hello, Option<Credentials>), Refusal> {
             at += 3;
         } else if is(word, "setname") && at + 1 < args.len() {
             let name = String::from_utf8_lossy(args.at(at + 1)).into_owned();
-            if name.bytes().any(|byte| !(b'!'..=b'~').contains(&byte)) {
-                return Err(Refusal::text(
-                    "ERR Client names cannot contain spaces, newlines or special characters.",
-                ));
+            if !is_plain(name.as_bytes()) {
+                return Err(Refusal::text(NO_NAME));
             }
             hello.name = Some(name);
             at += 2;

@@ -3,22 +3,15 @@
 //! The relay that holds the client's connection sends unanswered requests again. A [`Checkpoint`]
 //! tells it where they start, and a [`Receipt`] that some of them were committed already.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::app::State;
+use crate::protocol::Args;
 use crate::session::clients::Replies;
 use crate::session::{Session, Step};
-
-/// A point between two requests at which a session has no other state than this.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Checkpoint {
-    /// The bytes of requests that precede it.
-    pub input: u64,
-    pub database: u8,
-    pub protocol: u8,
-}
+use crate::state::{Checkpoint, Receipt, State};
 
 /// How a client has identified itself for `CLIENT LIST`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -26,26 +19,6 @@ pub struct Labels {
     name: String,
     library: String,
     version: String,
-}
-
-/// Output up to the reply of a write. It is committed with the write, so that the next primary
-/// can deliver it instead of executing the request again.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Receipt {
-    pub connection: u64,
-    /// The bytes of requests up to the end of the write.
-    pub input: u64,
-    /// The bytes of output that precede `output`.
-    pub offset: u64,
-    #[serde(with = "serde_bytes")]
-    pub output: Vec<u8>,
-    pub checkpoint: Option<Checkpoint>,
-}
-
-impl Receipt {
-    pub fn end(&self) -> u64 {
-        self.offset.saturating_add(self.output.len() as u64)
-    }
 }
 
 /// What a session has sent so far.
@@ -65,12 +38,12 @@ pub struct SessionProgress(Arc<Mutex<Sent>>);
 impl SessionProgress {
     /// Whether the session has state that another primary could not resume, such as subscriptions.
     pub fn has_state(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).has_state
+        self.0.lock().has_state
     }
 
     /// The checkpoint after exactly `bytes` of output, and the labels if they have changed.
     pub fn after(&self, bytes: u64) -> (Option<Checkpoint>, Option<Labels>) {
-        let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = self.0.lock();
         let labels = std::mem::take(&mut sent.has_new_labels).then(|| sent.labels.clone());
         (sent.checkpoint.filter(|_| sent.bytes == bytes), labels)
     }
@@ -87,15 +60,15 @@ pub struct Resumable {
     in_receipts: u64,
 }
 
-impl Resumable {
-    pub fn new(connection: u64, progress: SessionProgress) -> Self {
-        Self { connection, progress, input: 0, sent: 0, in_receipts: 0 }
-    }
-}
-
 impl Session {
+    /// Makes the session leave receipts for `connection`, and report its checkpoints.
+    pub fn make_resumable(&mut self, connection: u64, progress: SessionProgress) {
+        self.resumable =
+            Some(Resumable { connection, progress, input: 0, sent: 0, in_receipts: 0 });
+    }
+
     /// Continues a session of another primary. The caller has yet to enter the app.
-    pub(crate) fn restore(&mut self, checkpoint: Checkpoint, labels: Labels) {
+    pub fn restore(&mut self, checkpoint: Checkpoint, labels: Labels) {
         self.database = checkpoint.database;
         self.reply.protocol = checkpoint.protocol;
         let Labels { name, library, version } = labels;
@@ -103,7 +76,7 @@ impl Session {
     }
 
     fn checkpoint(&self, input: u64) -> Option<Checkpoint> {
-        let is_plain = self.app.is_some()
+        let is_plain = self.user.is_some()
             && self.transaction.queued().is_none()
             && !self.transaction.is_watching()
             && !self.listening.is_listening()
@@ -122,9 +95,9 @@ impl Session {
         let checkpoint = input.and_then(|input| self.checkpoint(input));
         let Some(resumable) = &mut self.resumable else { return };
         resumable.sent += self.reply.out.len() as u64;
-        let mut sent = resumable.progress.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = resumable.progress.0.lock();
         (sent.bytes, sent.checkpoint) = (resumable.sent, checkpoint);
-        sent.has_state = self.app.is_some() && input.is_some() && checkpoint.is_none();
+        sent.has_state = self.user.is_some() && input.is_some() && checkpoint.is_none();
         let (info, Labels { name, library, version }) = (&self.info, &sent.labels);
         if (name, library, version) != (&info.name, &info.library, &info.version) {
             let [name, library, version] =
@@ -144,29 +117,29 @@ impl Session {
     pub(super) fn with_receipt(
         &mut self,
         input: u64,
+        args: Args,
         state: &mut State,
-        run: impl FnOnce(&mut Self, &mut State) -> Option<Step>,
     ) -> Option<Step> {
         self.resumable.iter_mut().for_each(|resumable| resumable.input = input);
         let changes = |state: &State| {
             (state.store.effect_bytes(), state.channels.deliveries, state.scripts.flushes)
         };
         let (before, is_muted) = (changes(state), self.replies != Replies::On);
-        let step = run(self, state);
+        let step = self.run(args, Some(state));
         // A blocked command gets its receipt when it is served, unless its reply is discarded.
         let is_blocked = matches!(step, Some(Step::Wait(_)));
         if !is_muted && (is_blocked || changes(state) == before) {
             return step;
         }
         let checkpoint = self.checkpoint(input).filter(|_| step.is_none());
-        if let (Some(resumable), Some(durable)) = (&mut self.resumable, &mut state.durable) {
+        if let Some(resumable) = &mut self.resumable {
             // Earlier replies are included, because their requests cannot run after this one.
             let offset = resumable.sent.max(resumable.in_receipts);
             let output = self.reply.out[(offset - resumable.sent) as usize..].to_vec();
             let connection = resumable.connection;
             let receipt = Receipt { connection, input, offset, output, checkpoint };
             resumable.in_receipts = receipt.end();
-            durable.keep_receipt(receipt);
+            state.keep_receipt(receipt);
         }
         step
     }

@@ -3,29 +3,75 @@
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
-use crate::directory::Member;
-use crate::login::Login;
-use crate::request::Span;
-use crate::session::REPLIES;
+use crate::protocol::{Args, Progress, Span, parse};
+use crate::session::{Login, Session};
+
+/// Commands that are carried out before others get their turn.
+const AT_ONCE: usize = 64;
+/// Replies are sent when they are that long, whatever else there is to do.
+const REPLIES: usize = 256 * 1024;
 
 /// Bytes that have come and were not carried out yet.
 #[derive(Default)]
 pub struct Input {
     pub buffer: BytesMut,
     /// Up to there, everything is done.
-    pub(super) done: usize,
+    done: usize,
     /// Where the last command begins.
-    pub(super) last: usize,
+    last: usize,
     /// It is not worth looking before there are so many bytes.
-    pub needed: usize,
-    pub(super) spans: Vec<Span>,
+    pub(crate) needed: usize,
+    spans: Vec<Span>,
     /// The bytes that preceded the buffer.
-    pub(super) discarded: u64,
+    discarded: u64,
 }
 
 impl Input {
+    /// Passes each complete request and the offset of its end to `run`, until that returns a step.
+    /// `session` finds the session within `owner`.
+    #[inline]
+    pub fn process<T>(
+        &mut self,
+        owner: &mut T,
+        session: impl Fn(&mut T) -> &mut Session,
+        mut run: impl FnMut(&mut T, Args, u64) -> Option<Step>,
+    ) -> Step {
+        if self.buffer.len() < self.needed {
+            return Step::Read;
+        }
+        for _ in 0..AT_ONCE {
+            self.last = self.done;
+            match parse(&self.buffer, self.done, session(owner).user.is_none(), &mut self.spans) {
+                Ok(Progress::Whole(end)) => self.done = end,
+                Ok(Progress::Needs(bytes)) => {
+                    self.needed = bytes;
+                    return Step::Read;
+                }
+                Err(error) => {
+                    session(owner).reply.error(&format!("ERR {error}"));
+                    return Step::Close;
+                }
+            }
+            let args = Args::new(&self.buffer, &self.spans);
+            if !args.is_empty()
+                && let Some(step) = run(owner, args, self.offset(false))
+            {
+                if matches!(step, Step::Later) {
+                    self.rewind();
+                }
+                return step;
+            }
+            // After RESET it is a stranger, to whom the lock gives nothing.
+            let Session { user, reply, .. } = session(owner);
+            if user.is_none() || reply.out.len() > REPLIES {
+                break;
+            }
+        }
+        Step::Again
+    }
+
     /// Makes the last command the next one. Not valid after [`Input::tidy`].
     pub fn rewind(&mut self) {
         self.done = self.last;
@@ -59,13 +105,7 @@ pub enum Step {
     Wait(Waiting),
     /// See if that is the password.
     Login(Login),
-    /// Open a stream to that node, for the next command.
-    Open(Member),
-    /// Wait until it is clear which node has the keys of the next command.
-    Unsettled,
-    /// Wait for the handover to make progress: keys of the next command have not arrived.
-    Fetch(watch::Receiver<()>),
-    /// Collect the outstanding replies of other nodes before the next command.
+    /// The last command has not run. It is the next one, once the owner is ready for it.
     Later,
     /// Wait until the other nodes know this one's subscriptions.
     Subscribed,
@@ -73,16 +113,8 @@ pub enum Step {
     Close,
 }
 
-impl Step {
-    /// Whether the last command has not run, and is the next one.
-    #[inline]
-    pub fn repeats_command(&self) -> bool {
-        matches!(self, Self::Open(_) | Self::Unsettled | Self::Fetch(_) | Self::Later)
-    }
-}
-
 pub struct Waiting {
-    /// For [`Session::give_up`](super::Session::give_up).
+    /// For [`State::give_up`](crate::State::give_up).
     pub number: u64,
     pub answer: oneshot::Receiver<Vec<u8>>,
     /// Nothing for ever.

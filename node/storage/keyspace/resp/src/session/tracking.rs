@@ -2,16 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::app::State;
-use crate::call::is;
-use crate::copies::Keeper;
-use crate::directory::Member;
-use crate::number::integer;
-use crate::refusal::{Outcome, Refusal};
-use crate::request::{Args, OwnArgs};
+use crate::commands::table::{self, Own, READS, Run, Spec};
+use crate::protocol::{Args, Outcome, Refusal, integer, is};
 use crate::session::about::text;
 use crate::session::{Session, Step};
-use crate::table::{self, Own, READS, Run, Spec};
+use crate::state::State;
+use crate::state::copies::Keeper;
 
 /// Every write is compared with every prefix.
 const MAX_PREFIXES: usize = 1000;
@@ -38,8 +34,8 @@ pub struct Tracking {
     /// What the client said of the next command.
     said: Option<bool>,
     has_just_said: bool,
-    /// Nodes that know that it keeps copies.
-    pub told: BTreeSet<Member>,
+    /// Set by an owner that has told other nodes to track its reads.
+    pub is_announced: bool,
 }
 
 impl Tracking {
@@ -54,6 +50,11 @@ impl Tracking {
     #[inline]
     pub fn is_on(&self) -> bool {
         self.mode.is_some()
+    }
+
+    /// Whether invalidations depend on which keys the client reads.
+    pub fn follows_reads(&self) -> bool {
+        self.mode.is_some_and(|mode| mode != Mode::Broadcast)
     }
 
     /// The reply to CLIENT GETREDIR.
@@ -167,20 +168,7 @@ impl Session {
             return;
         }
         for place in table::key_places(spec, args) {
-            let name = args.at(place);
-            let key = rung_cache::Key::new(self.database, name);
-            state.has_read(self.id, key, self.directory.is_here(name));
-        }
-    }
-
-    /// A node that is asked for a client that keeps copies remembers what it was asked for.
-    pub(super) fn tell_of_copies(&mut self, member: Member) {
-        if self.tracking.mode.is_some_and(|mode| mode != Mode::Broadcast)
-            && self.tracking.told.insert(member)
-        {
-            let mut args = OwnArgs::default();
-            [&b"CLIENT"[..], b"TRACKING", b"ON"].iter().for_each(|word| args.push(word));
-            self.errands.ask(member, self.database, args.args(), false);
+            state.has_read(self.id, rung_cache::Key::new(self.database, args.at(place)));
         }
     }
 
@@ -203,12 +191,11 @@ impl Session {
         options.check_prefixes(&tracking.prefixes)?;
         (tracking.mode, tracking.skips_own, tracking.redirect) =
             (Some(mode), *skips_own, *redirect);
-        let keeper = match self.peer {
-            Some(_) => Keeper::Node,
-            None => {
-                let mailbox = self.listening.mailbox().clone();
-                Keeper::Client { mailbox, skips_own: *skips_own, redirect: *redirect }
-            }
+        let keeper = if self.is_proxy {
+            Keeper::Node
+        } else {
+            let mailbox = self.listening.mailbox().clone();
+            Keeper::Client { mailbox, skips_own: *skips_own, redirect: *redirect }
         };
         state.copies.keep(self.id, keeper);
         self.reply.ok();

@@ -1,34 +1,36 @@
 //! MULTI, EXEC and WATCH.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rung_cache::Key;
 
-use crate::app::{OwnKey, State};
-use crate::directory::Member;
-use crate::refusal::Refusal;
-use crate::request::{Args, OwnArgs};
-use crate::session::relay::TRY_AGAIN;
-use crate::session::{Commands, Session, Step};
-use crate::table::{Own, Run, Spec};
+use crate::commands::OwnKey;
+use crate::commands::table::{Own, Run, Spec};
+use crate::protocol::{Args, OwnArgs, Refusal};
+use crate::session::Session;
+use crate::state::State;
 
 /// Bytes of the commands that a transaction holds at most.
 const LONGEST: usize = 256 * 1024 * 1024;
 
+pub type Commands = Vec<(&'static Spec, OwnArgs)>;
+
+/// Returns the error that replaces a command of a transaction, if it must not run.
+pub type Veto<'a> = &'a dyn Fn(&Spec) -> Option<&'static str>;
+
 #[derive(Default)]
 pub struct Transaction {
     /// Commands that wait for EXEC.
-    queued: Option<Vec<(&'static Spec, OwnArgs)>>,
+    queued: Option<Commands>,
     bytes: usize,
     /// One of them was none.
     has_failed: bool,
     pub watched: Vec<OwnKey>,
     /// One of the watched keys has changed.
     is_broken: Arc<AtomicBool>,
-    /// Other nodes that watch keys for it.
-    pub watched_at: BTreeSet<Member>,
+    /// Set by an owner that has other nodes watch keys for it.
+    pub is_watching_elsewhere: bool,
 }
 
 impl Transaction {
@@ -43,19 +45,15 @@ impl Transaction {
         self.queued.as_deref()
     }
 
-    pub fn take_queued(&mut self) -> Vec<(&'static Spec, OwnArgs)> {
-        self.queued.take().unwrap_or_default()
-    }
-
     pub fn is_watching(&self) -> bool {
-        !self.watched.is_empty() || !self.watched_at.is_empty()
+        !self.watched.is_empty() || self.is_watching_elsewhere
     }
 
     pub fn break_it(&self) {
         self.is_broken.store(true, Ordering::Relaxed);
     }
 
-    pub fn fail(&mut self) {
+    pub(super) fn fail(&mut self) {
         self.has_failed |= self.queued.is_some();
     }
 }
@@ -97,51 +95,51 @@ impl Session {
     }
 
     /// Nothing is queued or watched any more.
-    pub(super) fn end_transaction(&mut self, state: &mut State) {
+    pub fn end_transaction(&mut self, state: &mut State) {
         self.unwatch(state);
         self.transaction = Transaction::default();
     }
 
-    pub(super) fn exec(&mut self, state: &mut State) -> Option<Step> {
+    /// Discards the transaction, with the reply to its EXEC.
+    pub fn abort(&mut self, why: &str, state: &mut State) {
+        self.end_transaction(state);
+        self.reply.error(&format!("EXECABORT Transaction discarded because of: {why}"));
+    }
+
+    /// The first half of EXEC. Returns whether the transaction may run; if not, it has replied.
+    pub fn check_exec(&mut self, state: &mut State) -> bool {
         if self.transaction.queued.is_none() {
             self.reply.error("ERR EXEC without MULTI");
-            return None;
+            return false;
         }
         // What has expired has changed.
         for (database, name) in &self.transaction.watched {
             state.store.peek(Key::new(*database, name));
         }
         state.tell_of_changes();
-        let is_broken = self.transaction.is_broken.load(Ordering::Relaxed);
         if self.transaction.has_failed {
-            self.end_transaction(state);
-            let text = "EXECABORT Transaction discarded because of previous errors.";
-            self.reply.error(text);
-            return None;
-        }
-        if is_broken {
-            self.end_transaction(state);
+            self.reply.error("EXECABORT Transaction discarded because of previous errors.");
+        } else if self.transaction.is_broken.load(Ordering::Relaxed) {
             self.reply.null_array();
-            return None;
-        }
-        if self.tracking.is_on() {
+        } else {
             for (spec, args) in self.transaction.queued().unwrap_or_default() {
                 self.note_read(spec, args.args(), state);
             }
+            return true;
         }
-        if self.is_spread()
-            && let Some(step) = self.exec_spread(state)
-        {
-            return step;
-        }
-        let queued = self.transaction.take_queued();
         self.end_transaction(state);
-        self.run_transaction(&queued, state);
-        None
+        false
+    }
+
+    /// The second half of EXEC.
+    pub fn exec(&mut self, state: &mut State, veto: Veto) {
+        let queued = self.transaction.queued.take().unwrap_or_default();
+        self.end_transaction(state);
+        self.run_transaction(&queued, state, veto);
     }
 
     /// Runs all commands, or none if the store is full.
-    pub(super) fn run_transaction(&mut self, commands: &Commands, state: &mut State) {
+    pub fn run_transaction(&mut self, commands: &Commands, state: &mut State, veto: Veto) {
         let is_full = state.is_out_of_memory();
         if is_full && commands.iter().any(|(spec, args)| spec.adds_data(args.args())) {
             let error =
@@ -151,7 +149,10 @@ impl Session {
         (self.is_in_exec, state.is_admitted) = (true, !is_full);
         self.reply.array(commands.len());
         for (spec, args) in commands {
-            self.run_queued(spec, args.args(), state);
+            match veto(spec) {
+                Some(error) => self.reply.error(error),
+                None => self.run_queued(spec, args.args(), state),
+            }
         }
         (self.is_in_exec, state.is_admitted) = (false, false);
         state.tell_of_changes();
@@ -161,8 +162,6 @@ impl Session {
         if let Run::Own(own) = spec.run {
             // None of those that a transaction takes ends the connection.
             self.own(own, args, state);
-        } else if self.is_outdated_part(spec) {
-            self.reply.error(TRY_AGAIN);
         } else if state.run_alone(spec, args, self.database, &mut self.reply).is_err() {
             // Nobody waits in a transaction.
             let moves = matches!(spec.name, "blmove" | "brpoplpush");
@@ -170,20 +169,15 @@ impl Session {
         }
     }
 
-    pub(super) fn watch(&mut self, args: Args, state: &mut State) -> Option<Step> {
+    pub(super) fn watch(&mut self, args: Args, state: &mut State) {
         if self.transaction.queued.is_some() {
-            self.reply.error("ERR WATCH inside MULTI is not allowed");
-            return None;
-        }
-        if self.is_spread() {
-            return self.watch_spread(args, state);
+            return self.reply.error("ERR WATCH inside MULTI is not allowed");
         }
         self.watch_here(args, state);
         self.reply.ok();
-        None
     }
 
-    pub(super) fn watch_here(&mut self, args: Args, state: &mut State) {
+    pub fn watch_here(&mut self, args: Args, state: &mut State) {
         for name in args.from(1) {
             let key: OwnKey = (self.database, name.into());
             if !self.transaction.watched.contains(&key) {
@@ -199,7 +193,7 @@ impl Session {
         for key in std::mem::take(&mut self.transaction.watched) {
             state.unwatch(self.id, &key);
         }
-        self.unwatch_spread();
+        self.transaction.is_watching_elsewhere = false;
         self.transaction.is_broken = Arc::default();
     }
 }

@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::copies;
-use crate::glob::matches;
-use crate::reply::Reply;
-use crate::subscribers::{Subscribers, Topic};
+use crate::protocol::{Reply, matches};
+use crate::state::copies;
+use crate::state::subscribers::{Subscribers, Topic};
 
 type Name = Box<[u8]>;
 

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rung_cache::Key;
 
-use crate::app::{State, Tell};
-use crate::channels::{BROADCAST, Mailbox, Message};
+use crate::state::channels::{BROADCAST, Mailbox, Message};
+use crate::state::{State, Tell};
 
 /// Nodes tell each other of changes by messages of this channel. An empty one is about every
 /// key.
@@ -93,7 +93,8 @@ impl Copies {
 
 impl State {
     /// A client has read a key, and may keep it. Only a key that this node has changes here.
-    pub fn has_read(&mut self, client: u64, key: Key, is_here: bool) {
+    pub fn has_read(&mut self, client: u64, key: Key) {
+        let is_here = self.shard().is_none_or(|it| it.is_here(key.name));
         if !self.copies.readers.contains_key(key.name) && self.copies.readers.len() >= MOST {
             let any = self.copies.readers.keys().next().cloned();
             any.iter().for_each(|name| self.is_outdated(name));

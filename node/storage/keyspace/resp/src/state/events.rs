@@ -5,12 +5,10 @@ use std::fmt;
 
 use rung_cache::{Change, Key};
 
-use crate::app::State;
-use crate::call::is;
-use crate::number;
-use crate::request::Args;
-use crate::signals::Signal;
-use crate::table::{self, Spec};
+use crate::commands::table::{self, Spec};
+use crate::protocol::{Args, is, number};
+use crate::state::State;
+use crate::state::signals::Signal;
 
 /// The letters of `notify-keyspace-events`, in the order of their bits.
 const LETTERS: &[u8] = b"g$lshzxetdnKEm";
@@ -114,7 +112,7 @@ impl State {
                 let channel =
                     [format!("__{kind}@{}__:", key.database).as_bytes(), subject].concat();
                 self.channels.publish(&channel, text);
-                let has_counts = self.directory.version().is_some();
+                let has_counts = self.is_coordinated();
                 if !has_counts || self.channels.subscribers.receivers(&channel) > 0 {
                     self.copies.tell_others(&channel, text);
                 }

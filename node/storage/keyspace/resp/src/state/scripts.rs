@@ -12,20 +12,16 @@ use std::collections::HashMap;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, Table, Value, Variadic, VmState};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use serde::{Deserialize, Serialize};
 
-use crate::app::State;
-use crate::call::is;
-use crate::durable::ScriptChange;
-use crate::frames;
-use crate::number::integer;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
-use crate::request::{Args, OwnArgs};
-use crate::scripts::flags::Flags;
-use crate::scripts::sandbox::Sandbox;
-use crate::table::{self, Own, Run, Spec};
+use self::flags::Flags;
+use self::sandbox::Sandbox;
+use crate::commands::table::{self, Own, Run, Spec};
+use crate::protocol::{Args, Outcome, OwnArgs, Refusal, Reply, frames, integer, is};
+use crate::state::State;
 
 /// A message on this channel makes nodes without keys empty their script caches.
 pub const FLUSH_CHANNEL: &[u8] = b"__rung__:script-flush";
@@ -38,6 +34,13 @@ const LOOK: u32 = 10_000;
 const MOST: usize = 10_000;
 const DEEPEST: usize = 64;
 
+/// A change of the script cache.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum ScriptChange {
+    Loaded(Bytes),
+    Flushed,
+}
+
 /// The scripts of an app.
 #[derive(Default)]
 pub struct Scripts {
@@ -46,7 +49,7 @@ pub struct Scripts {
     /// Sources by the hash that clients call them by.
     sources: HashMap<String, Box<[u8]>>,
     compiled: HashMap<String, (Function, Option<Flags>)>,
-    /// Set if they are logged.
+    /// Set if the owner records them.
     pub changes: Option<Vec<ScriptChange>>,
     pub flushes: u64,
 }
@@ -174,7 +177,7 @@ impl State {
 
     /// A script with flags is refused before it starts, or not at all.
     fn check_flags(&mut self, spec: &Spec, flags: Flags) -> Outcome {
-        if flags.no_cluster && self.directory.members().len() > 1 {
+        if flags.no_cluster && self.shard().is_some() {
             Err(Refusal::text("ERR Can not run script on cluster, 'no-cluster' flag is set."))
         } else if !flags.no_writes && !spec.is(table::WRITES) {
             Err(Refusal::text("ERR Can not execute a script with write flag using *_ro command."))
@@ -269,12 +272,7 @@ impl State {
             }
             Run::Own(Own::Publish) => reply.count(self.publish(args.at(1), args.at(2))),
             Run::Own(Own::Spublish) => reply.count(self.publish_sharded(args.at(1), args.at(2))),
-            Run::Own(Own::Time) => {
-                let now = self.store.now();
-                reply.array(2);
-                reply.bulk_int((now / 1000) as i64);
-                reply.bulk_int((now % 1000 * 1000) as i64);
-            }
+            Run::Own(Own::Time) => reply.time(self.store.now()),
             Run::Own(_) | Run::Script => {
                 return refused(lua, "ERR This Redis command is not allowed from script");
             }
@@ -289,14 +287,12 @@ impl State {
         if call.is_read_only && writes {
             return Some("ERR Write commands are not allowed from read-only scripts.");
         }
-        if self.directory.is_all_here() || !matches!(spec.run, Run::Data(_)) {
-            return None;
-        }
+        let shard = self.shard().filter(|_| matches!(spec.run, Run::Data(_)))?;
         if spec.is(table::GLOBAL) {
             return Some(NEEDS_ALL_KEYS);
         }
         let mut places = table::key_places(spec, args).into_iter();
-        places.any(|place| !self.directory.is_here(args.at(place))).then_some(NON_LOCAL_KEY)
+        places.any(|place| !shard.is_here(args.at(place))).then_some(NON_LOCAL_KEY)
     }
 }
 

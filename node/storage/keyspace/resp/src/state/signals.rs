@@ -3,10 +3,9 @@
 //! They travel as invalidations of a key that does not exist, which nodes of older versions
 //! ignore instead of passing them to subscribers.
 
-use crate::app::State;
-use crate::channels::{self, INTERNAL};
-use crate::copies;
-use crate::events::Classes;
+use crate::state::channels::{self, INTERNAL};
+use crate::state::events::Classes;
+use crate::state::{State, copies};
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Signal<'a> {

@@ -6,13 +6,10 @@ use rung_cache::{Key, Kind, Value};
 use rung_proto::NodeId;
 use tokio::sync::oneshot;
 
-use crate::app::{OwnKey, State};
-use crate::commands::streams;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
-use crate::request::{Args, OwnArgs};
-use crate::session::resume::Receipt;
-use crate::table::{self, Spec};
+use crate::commands::table::{self, Spec};
+use crate::commands::{OwnKey, streams};
+use crate::protocol::{Args, Outcome, OwnArgs, Refusal, Reply};
+use crate::state::{Receipt, State};
 
 /// The ID of a client, with its node if that is another one.
 pub type ClientId = (Option<NodeId>, u64);
@@ -41,7 +38,7 @@ pub struct Waiters {
 }
 
 impl Waiters {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
@@ -87,11 +84,11 @@ impl State {
             }
         }
         self.unlist(number, &waiter);
-        if let (Some(receipt), Some(durable)) = (waiter.receipt, &mut self.durable)
+        if let Some(receipt) = waiter.receipt
             && waiter.spec.is(table::WRITES)
             && !reply.out.is_empty()
         {
-            durable.keep_receipt(Receipt { output: reply.out.clone(), ..receipt });
+            self.keep_receipt(Receipt { output: reply.out.clone(), ..receipt });
         }
         // Whoever has gone away misses nothing.
         let _ = waiter.answer.send(reply.out);

@@ -4,11 +4,8 @@ use rung_cache::{Collection, Expiry, SortedSet};
 
 use super::hash::Point;
 use super::{parse_point, parse_unit, position, write_distance, write_point};
-use crate::call::{Call, Options, is};
-use crate::number;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
-use crate::request::Args;
+use crate::commands::{Call, Options};
+use crate::protocol::{Args, Outcome, Refusal, Reply, is, number};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {

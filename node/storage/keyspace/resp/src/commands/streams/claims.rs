@@ -5,10 +5,8 @@ use rung_cache::stream::{Group, GroupMut, Log, StreamId};
 use super::{
     edit_group, event, has_group, interval_start, no_key_or_group, parse_id, write_entry, write_id,
 };
-use crate::call::{Call, Options, is};
-use crate::number::integer;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
+use crate::commands::{Call, Options};
+use crate::protocol::{Outcome, Refusal, Reply, integer, is};
 
 /// XAUTOCLAIM examines this many pending entries for each one that it may return.
 const ATTEMPTS_PER_ENTRY: usize = 10;

@@ -6,10 +6,8 @@ use super::{
     edit_group, event, has_group, id_or_extreme, interval_end, interval_start, no_group,
     no_key_or_group, parse_id, write_id,
 };
-use crate::call::{Call, is};
-use crate::commands::keys;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
+use crate::commands::{Call, keys};
+use crate::protocol::{Outcome, Refusal, Reply, is};
 
 /// The options of XGROUP CREATE and SETID: MKSTREAM and ENTRIESREAD.
 fn position_options(call: &Call, is_create: bool) -> Result<(bool, Option<u64>), Refusal> {

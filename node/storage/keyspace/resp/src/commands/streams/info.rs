@@ -4,10 +4,8 @@ use rung_cache::Collection;
 use rung_cache::stream::{BLOCK_ENTRIES, Group, Log, Stream, StreamId};
 
 use super::{no_group, write_entries, write_entry, write_id};
-use crate::call::{Call, is};
-use crate::commands::keys;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
+use crate::commands::{Call, keys};
+use crate::protocol::{Outcome, Refusal, Reply, is};
 
 /// The entries and pending entries that FULL lists by default.
 const FULL_COUNT: usize = 10;

@@ -4,11 +4,8 @@ use rung_cache::stream::{GroupMut, Log, Stream, StreamId};
 use rung_cache::{Key, Store};
 
 use super::{edit_group, event, no_key_or_group, parse_id, write_entries, write_entry, write_id};
-use crate::call::{Call, is};
-use crate::number::integer;
-use crate::refusal::{Outcome, Refusal};
-use crate::reply::Reply;
-use crate::request::{Args, OwnArgs};
+use crate::commands::Call;
+use crate::protocol::{Args, Outcome, OwnArgs, Refusal, Reply, integer, is};
 
 struct Request<'a> {
     count: usize,

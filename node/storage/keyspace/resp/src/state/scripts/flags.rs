@@ -1,6 +1,6 @@
 //! The first line of a script, such as `#!lua flags=no-writes`.
 
-use crate::refusal::Refusal;
+use crate::protocol::Refusal;
 
 /// The flags of a script that has such a line.
 #[derive(Clone, Copy, Default)]
