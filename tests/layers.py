@@ -58,6 +58,8 @@ KEYSPACE_LAYERS = {
         *["session", "connection", "memcached", "server"],
     ],
 }
+# The same for the load balancer. A request passes from `accept` down to `forward`.
+LB_LAYERS = ["protocol", "config", "client", "state", "request", "forward", "admit", "route", "accept", "balancer"]
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
 )
@@ -284,6 +286,14 @@ class Keyspace(unittest.TestCase):
                 self.assertEqual({module[0] for module, _ in modules}, set(layers))
                 imports = [it for pair in modules for it in upward_imports(*pair, layers)]
                 self.assertEqual(imports + list(upward_calls(modules, layers)), [])
+
+
+class LoadBalancer(unittest.TestCase):
+    def test_every_module_is_in_a_layer_and_imports_and_calls_point_down(self):
+        modules = tuple(crate_modules(ROOT / "node/roles/lb/src"))
+        self.assertEqual({module[0] for module, _ in modules}, set(LB_LAYERS))
+        imports = [it for pair in modules for it in upward_imports(*pair, LB_LAYERS)]
+        self.assertEqual(imports + list(upward_calls(modules, LB_LAYERS)), [])
 
 
 class Database(unittest.TestCase):

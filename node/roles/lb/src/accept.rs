@@ -2,8 +2,9 @@
 
 mod batching;
 mod http1_front;
-pub(crate) mod http2_front;
-pub(crate) mod proxy;
+mod http2_front;
+mod proxy;
+mod rewound;
 mod tcp_front;
 mod tunnel;
 pub(crate) mod worker;

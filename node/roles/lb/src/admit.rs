@@ -1,8 +1,10 @@
-//! From a request's head to a response: find the app, choose an instance, try,
-//! and try elsewhere where that can do no harm.
+//! The third stage: applies the app's limits, waits for an instance with a free slot, and passes
+//! each attempt to `forward`.
 
+mod connections;
 mod probe;
-pub(crate) mod wait;
+mod rollout;
+mod wait;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,89 +12,29 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use rung_proto::InstanceId;
-use rung_proto::outcome::{self, route_key};
-use rung_transport::Traffic;
+use rung_proto::outcome::route_key;
 
-use crate::accept::proxy::Session;
 use crate::admit::wait::Admitted;
-use crate::client::Client;
 use crate::client::request_body::RequestBody;
 use crate::config::table::{HashKey, Policy};
 use crate::forward::attempt::{Attempt, OUT_OF_STREAMS};
-use crate::protocol::error_page::{ErrorPage, MAINTENANCE};
-use crate::protocol::request_head::{Method, RequestHead};
-use crate::protocol::request_id::RequestId;
+use crate::forward::{Tries, Tunnelled};
+use crate::protocol::error_page::ErrorPage;
 use crate::protocol::sticky::{new_visit_cookie, sticky_cookie, sticky_instance};
-use crate::request::recording::Recording;
-use crate::route::bucket::NOT_IN_BUCKET;
-use crate::state::balance::{Choice, choose, eject};
+use crate::request::{Forwarding, Record, Refusal};
+use crate::state::balance::{Choice, choose};
 use crate::state::hash_ring::hash_key;
-use crate::state::health::Outcome;
-use crate::state::instance::{InFlight, Instance};
+use crate::state::instance::InFlight;
 use crate::state::metrics::count;
 use crate::state::rate_limit::RateLimiter;
-use crate::state::shared::{Counted, Worker};
-use crate::state::snapshot::{App, Routed, host_key};
-use crate::state::upstream::{ConnectError, Connection, LONG_LIVED};
+use crate::state::shared::Counted;
+use crate::state::snapshot::App;
 
 /// Connections that may fail before a request waits for a better time.
 const CONNECT_FAILURES: usize = 8;
 /// A request that waits looks again this often, also without news.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// What became of a request, for counters and the log.
-#[derive(Default)]
-pub(crate) struct Record {
-    pub app: Option<Arc<App>>,
-    pub instance: Option<Arc<Instance>>,
-    /// Zero where the client went away before there was a response.
-    pub status: u16,
-    pub attempts: u32,
-    pub received: u64,
-    pub sent: u64,
-    pub problem: &'static str,
-    pub ended: Option<Instant>,
-    /// When the instance got the request, and how long it took to begin its answer.
-    pub answered: Option<(Instant, Duration)>,
-    /// The time in the request queue.
-    pub queued: Duration,
-    /// Whether chance decided between the old and the new release.
-    pub compared: bool,
-    pub route: u32,
-    /// Set if the outcome does not follow from the status.
-    pub outcome: Option<outcome::Outcome>,
-    /// Whether it was counted as a failure before it ended.
-    pub has_hung: bool,
-}
-
-impl Record {
-    pub fn outcome(&self) -> outcome::Outcome {
-        self.outcome.unwrap_or(outcome::Outcome::of_status(self.status))
-    }
-
-    pub fn set_abandoned(&mut self) {
-        self.outcome = Some(outcome::Outcome::AbandonedInFlight);
-        self.problem = "the client disconnected while the response was late";
-    }
-}
-
-/// What ends a request without a response of an instance.
-pub(crate) enum Refusal {
-    Page(ErrorPage),
-    /// There is nobody to answer, or half a response was sent.
-    Abort,
-}
-
-const NO_APPS: ErrorPage =
-    ErrorPage::new(404, "No app is deployed here yet; `ctl deploy` deploys one");
-const GONE: ErrorPage = ErrorPage::new(410, "This preview was removed");
-const UNKNOWN_HOST: ErrorPage = ErrorPage::new(404, "No app has this host name and path");
-const AMBIGUOUS_PATH: ErrorPage = ErrorPage::new(400, "The path is ambiguous");
-const MISDIRECTED: ErrorPage =
-    ErrorPage::new(421, "The TLS connection was established for another app's host name");
-const READ_ONLY: ErrorPage =
-    ErrorPage::new(405, "A static site supports only GET and HEAD").allow("GET, HEAD");
-const BLOCKED: ErrorPage = ErrorPage::new(403, "This address is blocked");
 const RATE_LIMITED: ErrorPage = ErrorPage::new(429, "Too many requests from this address");
 const SHED: ErrorPage =
     ErrorPage::new(503, "The app has reached its limit of concurrent requests").retry_after(1);
@@ -100,37 +42,6 @@ const CROWDED: ErrorPage =
     ErrorPage::new(503, "Too many requests are waiting for an instance").retry_after(1);
 const NO_INSTANCE: ErrorPage =
     ErrorPage::new(503, "No instance of the app can be reached").retry_after(2);
-
-/// A request on its way.
-pub(crate) struct Forwarding<'a> {
-    pub worker: &'a Arc<Worker>,
-    pub session: &'a mut Session,
-    pub client: &'a mut Client,
-    pub request: &'a RequestHead,
-    pub id: &'a RequestId,
-    pub started: Instant,
-    /// Sees the response for a cache.
-    pub recorder: Option<Recording>,
-    /// What the client is told of the cache.
-    pub cache_status: Option<&'static str>,
-    /// Set while a static file is requested from the bucket of this app.
-    pub site: Option<Arc<App>>,
-}
-
-/// What a request has been through.
-pub(crate) struct Tries {
-    pub tried: Vec<InstanceId>,
-    /// Attempts that an instance may have seen.
-    pub seen: u32,
-    pub connect_failures: usize,
-    /// A kept connection turned out to be dead: take new ones.
-    pub fresh_only: bool,
-    /// A limit of streams refused an attempt, so the request does not wait for an instance.
-    pub over_limit: bool,
-    wait_until: Option<Instant>,
-}
-
-pub(crate) type Tunnelled = Option<(Box<Connection>, InFlight)>;
 
 impl Forwarding<'_> {
     /// Turns away a client that asks too often.
@@ -144,61 +55,6 @@ impl Forwarding<'_> {
             }
             _ => Ok(()),
         }
-    }
-
-    pub async fn run(&mut self, record: &mut Record) -> Result<Tunnelled, Refusal> {
-        let shared = &self.worker.shared;
-        let routed = self.route();
-        if let Ok(app) = &routed
-            && app.trusted_proxies.contains(self.session.client)
-        {
-            self.session.trust_proxy(self.request, &app.trusted_proxies);
-        }
-        self.admit(shared.rate_limiter.as_ref())?;
-        if !shared.proofs.load().is_empty() && Box::pin(self.answer_challenge(record)).await? {
-            return Ok(None);
-        }
-        let app = routed.map_err(|page| {
-            count(&shared.totals.unrouted);
-            Refusal::Page(page)
-        })?;
-        record.app = Some(app.clone());
-        if app.blocked.contains(self.session.client) {
-            if let Client::Http1(http1) = &mut *self.client {
-                http1.keep_alive = false;
-            }
-            return Err(Refusal::Page(BLOCKED));
-        }
-        self.admit_connection(&app)?;
-        // Static files do not count toward the rate, so it applies once they are ruled out.
-        let mut limiter = app.rate_limiter.as_deref();
-        let is_read = matches!(self.request.method, Method::Get | Method::Head);
-        if !(is_read && (app.cached || app.shared_static.is_some())) {
-            self.admit(limiter.take())?;
-        }
-        if app.https_only
-            && !self.session.forwarded.https
-            && Box::pin(self.answer_itself(&app, record)).await?
-        {
-            return Ok(None);
-        }
-        if app.maintenance {
-            return Err(Refusal::Page(MAINTENANCE));
-        }
-        if app.is_shared_static(self.request) && Box::pin(self.ask_bucket(&app, record)).await? {
-            return Ok(None);
-        }
-        if app.is_static_only && !is_read {
-            return Err(Refusal::Page(READ_ONLY));
-        }
-        if app.cached
-            && let Some(cache) = &shared.config.cache
-            && Box::pin(self.ask_cache(&**cache, &app, &mut limiter, record)).await?
-        {
-            return Ok(None);
-        }
-        self.admit(limiter)?;
-        self.forward(app, record).await
     }
 
     /// Has an instance of the app answer.
@@ -226,55 +82,13 @@ impl Forwarding<'_> {
         result
     }
 
-    pub(crate) fn route(&self) -> Result<Arc<App>, ErrorPage> {
-        let snapshot = self.worker.shared.snapshot.load();
-        if let Some(site) = &self.site {
-            return snapshot.bucket(&site.name).cloned().ok_or(NOT_IN_BUCKET);
-        }
-        let host = match (self.request.bytes(self.request.host), &self.session.server_name) {
-            // HTTP/1.0 may leave it out; TLS has said it.
-            (b"", Some(name)) => name.as_bytes(),
-            (host, _) => host,
-        };
-        let app = match snapshot.route(host, self.request.path()) {
-            Routed::App(app) => app,
-            Routed::NoApps => return Err(NO_APPS),
-            Routed::Gone => return Err(GONE),
-            Routed::Unknown => return Err(UNKNOWN_HOST),
-            Routed::Ambiguous => return Err(AMBIGUOUS_PATH),
-        };
-        // A connection whose certificate was shown for one app's host must not
-        // carry requests for another's, unless it is made for both.
-        if let Some(name) = &self.session.server_name
-            && !host.eq_ignore_ascii_case(name.as_bytes())
-            && !snapshot.serves_host(name.as_bytes(), app)
-            && !self.certificate_covers(name, host)
-        {
-            return Err(MISDIRECTED);
-        }
-        Ok(app.clone())
-    }
-
-    /// Browsers use one connection for all names of its certificate (RFC 9113, 9.1.1).
-    fn certificate_covers(&self, name: &str, host: &[u8]) -> bool {
-        let host = String::from_utf8(host_key(host)).unwrap_or_default();
-        self.worker.shared.certificates.serves_both(name, &host)
-    }
-
     async fn try_instances(
         &mut self,
         app: &mut Arc<App>,
         body: &mut RequestBody<'_>,
         record: &mut Record,
     ) -> Result<Tunnelled, Refusal> {
-        let mut tries = Tries {
-            tried: Vec::new(),
-            seen: 0,
-            connect_failures: 0,
-            fresh_only: false,
-            over_limit: false,
-            wait_until: None,
-        };
+        let mut tries = Tries::default();
         let bound = if app.sticky { sticky_instance(self.request) } else { None };
         loop {
             let admitted = self.acquire(app, &tries, bound, record).await?;
@@ -350,77 +164,6 @@ impl Forwarding<'_> {
             (Some(value), _) => hash_key(value),
             (None, IpAddr::V4(address)) => hash_key(&address.octets()),
             (None, IpAddr::V6(address)) => hash_key(&address.octets()),
-        }
-    }
-
-    /// A kept or a new connection; `None` when there is none and another
-    /// instance should be tried.
-    async fn connect(
-        &mut self,
-        app: &App,
-        at: &mut InFlight,
-        tries: &mut Tries,
-    ) -> Option<Box<Connection>> {
-        let config = &self.worker.shared.config;
-        let index = self.worker.index;
-        let upgrades = self.request.upgrade.is_some();
-        // A pooled stream to another data center has a large window, which events would hold idle.
-        let awaits_events = !at.instance.is_near
-            && self.request.named(b"accept").is_some_and(|it| it == b"text/event-stream");
-        let is_tunnel = upgrades || awaits_events;
-        if !tries.fresh_only && !is_tunnel {
-            let careful = !app.may_repeat(self.request.method);
-            let kept = Connection::take_idle(&at.instance, index, self.started, careful);
-            if kept.is_some() {
-                return kept;
-            }
-        }
-        let h2c = app.h2c_instances.contains(&at.instance.id);
-        // HTTP/2 sends frames at any time, which the relay must not take for new requests.
-        let flags = if upgrades || h2c { LONG_LIVED } else { 0 };
-        let mesh = self.worker.shared.mesh.as_ref();
-        let traffic = if is_tunnel { Traffic::tunnel(&app.name) } else { Traffic::http(&app.name) };
-        let opened =
-            Box::pin(Connection::open(traffic, &at.instance, mesh, flags, h2c, config)).await;
-        // The instance may have begun to drain meanwhile, and the balancer may
-        // have said that it sends nothing more there.
-        if at.instance.retired.load(Relaxed) {
-            return None;
-        }
-        match opened {
-            Ok(connection) => Some(connection),
-            Err(ConnectError::Mesh(rung_transport::CallError::Limit(_))) => {
-                self.note(app, at, Outcome::Unknown);
-                tries.tried.push(at.instance.id);
-                tries.over_limit = true;
-                None
-            }
-            Err(error) => {
-                tracing::debug!(role = "lb", instance = %at.instance.id, node = %at.instance.node,
-                    %error, "cannot connect to an instance");
-                at.instance.counters[index].connect_failure();
-                app.lasting.counters[index].connect_failure();
-                self.note(app, at, Outcome::Unreachable);
-                tries.tried.push(at.instance.id);
-                tries.connect_failures += 1;
-                None
-            }
-        }
-    }
-
-    /// Records what came of a request to an instance.
-    pub(crate) fn note(&self, app: &App, at: &mut InFlight, outcome: Outcome) {
-        let shared = &self.worker.shared;
-        // Success needs no clock that is more exact than the request's start.
-        let now = if outcome == Outcome::Good { self.started } else { Instant::now() };
-        let now_ms = shared.ms(now);
-        let is_watched = !app.standby.is_empty();
-        // An ejection would leave the comparison without samples.
-        if at.record(outcome, now_ms, &shared.config.health)
-            && !(is_watched && outcome == Outcome::Bad)
-            && eject(app, &at.instance, now_ms, &shared.config.health)
-        {
-            tracing::info!(role = "lb", app = %app.name, instance = %at.instance.id, ?outcome, "instance ejected");
         }
     }
 

@@ -34,12 +34,12 @@ pub use config::table::{
 pub use config::tracer::{RequestSpan, TraceParent, Tracer};
 pub use config::{AccessLog, HealthConfig, LbConfig, LbError, Limits, ResponseObserver, Timeouts};
 pub use protocol::custom_pages::{CustomPage, PageKind};
+pub use protocol::proxy_stream::{
+    CANCELLED, LONG_LIVED, PROXY_STREAM, REFUSED, UNREACHABLE, parse_stream_header, stream_header,
+};
 pub use protocol::{body, fields, head, proxy_protocol, request_head, response_head};
 pub use request::trusted_proxy::client_address;
 pub use state::metrics::{
     AppMetrics, InstanceMetrics, LATENCY_BOUNDS_US, LbMetrics, ReleaseMetrics, RequestMetrics,
 };
 pub use state::tls::{Certificate, covers};
-pub use state::upstream::{
-    CANCELLED, LONG_LIVED, PROXY_STREAM, REFUSED, UNREACHABLE, parse_stream_header, stream_header,
-};

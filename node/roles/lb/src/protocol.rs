@@ -11,6 +11,7 @@ pub mod fields;
 pub(crate) mod grpc;
 pub mod head;
 pub mod proxy_protocol;
+pub(crate) mod proxy_stream;
 pub(crate) mod random;
 pub mod request_head;
 pub(crate) mod request_id;

@@ -3,16 +3,15 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use rung_net::Stream;
 use tokio::io::AsyncWriteExt;
 
-use crate::accept::http2_front;
-use crate::accept::proxy::{Served, Session, flush, serve};
-use crate::accept::tunnel;
+use crate::accept::proxy::{Served, flush, serve};
+use crate::accept::rewound::Rewound;
+use crate::accept::{http2_front, tunnel};
 use crate::client::Client;
 use crate::client::http1_client::Http1Client;
 use crate::client::linger::{LONGEST, Linger, PAUSE};
@@ -21,9 +20,9 @@ use crate::protocol::fields::is_token;
 use crate::protocol::head::{BadHead, HeadScanner, bad, refused};
 use crate::protocol::request_head::{RequestHead, leading_empty_lines};
 use crate::protocol::request_id::RequestId;
+use crate::request::session::Session;
 use crate::state::metrics::count;
 use crate::state::shared::Worker;
-use crate::state::upstream::link::Rewound;
 
 /// How long a client is listened to whose request was read to its end.
 const LINGER_AFTER_END: Duration = Duration::from_secs(1);
@@ -207,11 +206,4 @@ async fn linger(session: &mut Session, client: &mut Http1Client, longest: Durati
         }
     })
     .await;
-}
-
-impl Worker {
-    /// Whether new requests should be the last on their connection.
-    pub fn is_stopping(&self) -> bool {
-        self.shared.stopping.load(Relaxed)
-    }
 }

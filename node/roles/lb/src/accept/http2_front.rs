@@ -14,22 +14,24 @@ use h2::{Reason, RecvStream};
 use http::Request;
 use http::request::Parts;
 
-use crate::accept::proxy::{Session, serve};
+use crate::accept::proxy::serve;
+use crate::accept::rewound::Rewound;
 use crate::client::Client;
 use crate::client::http2_client::Http2Client;
 use crate::config::table::RateLimit;
 use crate::protocol::deadline::Deadline;
 use crate::protocol::error_page::{ErrorPage, PageStyle};
 use crate::protocol::grpc;
+use crate::protocol::grpc::frame_budget;
 use crate::protocol::head::{BadHead, bad, refused};
 use crate::protocol::request_head::RequestHead;
 use crate::protocol::request_id::RequestId;
 use crate::protocol::rewrite::{ForwardedBy, write_field};
+use crate::request::session::Session;
 use crate::state::connection_slot::ConnectionSlot;
 use crate::state::metrics::count;
 use crate::state::rate_limit::Bucket;
 use crate::state::shared::Worker;
-use crate::state::upstream::link::Rewound;
 
 /// Request body that a client may send ahead of the instance, for a stream and
 /// for a connection.
@@ -43,14 +45,6 @@ const RESETS: usize = 32;
 /// Requests that a client may give up before it has the response. More is what
 /// the "rapid reset" attack does (CVE-2023-44487), and ends the connection.
 const GIVEN_UP: RateLimit = RateLimit { per_second: 10.0, burst: 200 };
-
-/// The allowance for h2's bookkeeping that lets a peer fill `window` with empty gRPC messages,
-/// each in its own DATA frame. h2 charges up to 256 bytes per frame, and closes the connection
-/// when the allowance is used up.
-pub(crate) fn frame_budget(window: u32) -> usize {
-    const SMALLEST_MESSAGE: usize = 5;
-    window as usize / SMALLEST_MESSAGE * 256
-}
 
 /// Serves the connection until it ends.
 pub(crate) async fn run(

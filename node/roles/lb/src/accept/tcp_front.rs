@@ -14,10 +14,11 @@ use tokio::time::timeout;
 use crate::accept::tunnel;
 use crate::client::http1_client::Http1Client;
 use crate::protocol::deadline::Deadline;
+use crate::protocol::proxy_stream::{CANCELLED, LONG_LIVED};
 use crate::protocol::random::Random;
 use crate::state::balance::{Choice, choose};
 use crate::state::shared::Shared;
-use crate::state::upstream::{CANCELLED, Connection, LONG_LIVED, nothing_was_forwarded};
+use crate::state::upstream::{Connection, nothing_was_forwarded};
 
 /// How long a connection waits for an instance. It covers the restart of a single one.
 const WAIT: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::client::http1_client::Http1Client;
 use crate::protocol::buffer::ReadBuffer;
 use crate::protocol::deadline::Deadline;
+use crate::protocol::proxy_stream::CANCELLED;
 use crate::state::upstream::Connection;
 
 /// Bytes that passed.
@@ -74,8 +75,8 @@ pub(crate) async fn run(
     .await;
     if result.is_err() {
         // Neither side should take what it has for everything.
-        client.stream.abort(crate::state::upstream::CANCELLED);
-        connection.stream.abort(crate::state::upstream::CANCELLED);
+        client.stream.abort(CANCELLED);
+        connection.stream.abort(CANCELLED);
     }
     passed
 }

@@ -12,20 +12,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
 
-use crate::accept::http1_front;
-use crate::accept::http2_front;
-use crate::accept::proxy::Session;
-use crate::accept::tcp_front;
+use crate::accept::rewound::Rewound;
+use crate::accept::{http1_front, http2_front, tcp_front};
 use crate::config::{LbConfig, LbError};
 use crate::protocol::buffer::ReadBuffer;
 use crate::protocol::proxy_protocol::{self, ProxyHeader, ProxyHeaderError};
 use crate::protocol::rewrite::ForwardedBy;
+use crate::request::session::Session;
 use crate::state::connection_slot::{ConnectionSlot, REFUSAL_TIMEOUT};
 use crate::state::instance::Instance;
 use crate::state::metrics::count;
 use crate::state::shared::{Shared, Worker};
 use crate::state::upstream::Connection;
-use crate::state::upstream::link::Rewound;
 
 /// Upkeep: lines of the log are handed over, idle connections looked after.
 const UPKEEP: Duration = Duration::from_millis(500);

@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
 use rung_transport::Traffic;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use crate::config::table::Place;
@@ -19,8 +18,7 @@ use crate::state::overload::limiter::{Limiter, Reading, TARGET_DELAY};
 use crate::state::overload::slots::Slot;
 use crate::state::shared::Shared;
 use crate::state::snapshot::App;
-use crate::state::upstream::link::Link;
-use crate::state::upstream::{Connection, nothing_was_forwarded};
+use crate::state::upstream::{Connection, half_close};
 
 /// While nothing is queued, an instance with more open requests than this is probed periodically.
 const UNPROBED_REQUESTS: usize = 2;
@@ -28,7 +26,7 @@ const INTERVAL_MS: u64 = 200;
 /// While requests are queued, probes follow each other with these pauses.
 const PAUSE: Duration = Duration::from_millis(1);
 const CONGESTED_PAUSE: Duration = Duration::from_millis(20);
-/// Bounds a probe, and the wait for an instance to notice that a client has left.
+/// Bounds a probe.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Slot {
@@ -43,17 +41,6 @@ impl Slot {
         if (slots.used.load(Relaxed) > UNPROBED_REQUESTS && is_due()) || holds_back(&self.instance)
         {
             start(shared, app, &self.instance);
-        }
-    }
-
-    /// Closes the connection of a request whose client has left. A congested instance may still
-    /// work on the request, so the slot stays taken until it responds or closes.
-    pub fn abandon(self, mut connection: Box<Connection>) {
-        if self.instance.slots.is_congested() && matches!(connection.stream, Link::Http1(_)) {
-            tokio::spawn(async move {
-                let _ = timeout(TIMEOUT, half_close(&mut connection)).await;
-                drop(self);
-            });
         }
     }
 }
@@ -141,13 +128,4 @@ async fn measure(shared: &Shared, app: &str, instance: &Instance) {
             Err(_) => record(Limiter::pending),
         }
     }
-}
-
-/// Waits until the instance responds or closes. `None` if the connection did not reach it.
-async fn half_close(connection: &mut Connection) -> Option<()> {
-    let closed = async {
-        connection.stream.shutdown().await?;
-        connection.stream.read(&mut [0; 1]).await
-    };
-    closed.await.err().as_ref().and_then(nothing_was_forwarded).is_none().then_some(())
 }

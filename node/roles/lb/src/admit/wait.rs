@@ -11,12 +11,13 @@ use rung_proto::InstanceId;
 use rung_proto::outcome::Outcome;
 
 use super::probe;
-use crate::admit::{Forwarding, Record, Refusal, Tries};
 use crate::client::Departure;
 use crate::config::table::Policy;
+use crate::forward::Tries;
 use crate::protocol::error_page::ErrorPage;
 use crate::protocol::sticky::visit_cookie;
 use crate::request::recording::Recording;
+use crate::request::{Forwarding, Record, Refusal};
 use crate::state::instance::{InFlight, Instance};
 use crate::state::overload::admission::Applicant;
 use crate::state::overload::slots::{Eligible, Queued, Slot};

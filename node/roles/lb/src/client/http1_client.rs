@@ -12,6 +12,7 @@ use crate::client::{ClientError, Departure, ResponseContext};
 use crate::protocol::body::{BodyDecoder, BodyFraming};
 use crate::protocol::buffer::{ReadBuffer, WriteBuffer};
 use crate::protocol::head::BodyLength;
+use crate::protocol::proxy_stream::CANCELLED;
 use crate::protocol::request_head::RequestHead;
 use crate::protocol::response_head::ResponseHead;
 use crate::protocol::rewrite::{
@@ -188,6 +189,6 @@ impl Http1Client {
     pub fn abort_response(&mut self) {
         self.keep_alive = false;
         self.aborted = true;
-        self.stream.abort(crate::state::upstream::CANCELLED);
+        self.stream.abort(CANCELLED);
     }
 }

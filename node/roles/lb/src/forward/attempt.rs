@@ -8,19 +8,18 @@ use std::time::{Duration, Instant};
 
 use rung_proto::outcome;
 
-use crate::accept::proxy::log;
-use crate::admit::{Forwarding, Record, Refusal, Tries, Tunnelled};
 use crate::client::ClientError;
 use crate::client::delivery::Delivery;
 use crate::client::request_body::RequestBody;
 use crate::config::table::Place;
-use crate::forward::exchange::{Exchange, ExchangeContext, Failure, Finish};
+use crate::forward::exchange::{Exchange, ExchangeContext, Finish};
 use crate::forward::open_request::OpenRequest;
+use crate::forward::{Tries, Tunnelled};
 use crate::protocol::compress::restore_etags;
 use crate::protocol::error_page::ErrorPage;
 use crate::protocol::rewrite::{RequestExtras, write_request};
-use crate::request::rollout;
-use crate::route::bucket::NOT_IN_BUCKET;
+use crate::request::report::log;
+use crate::request::{Forwarding, NOT_IN_BUCKET, Record, Refusal, rollout};
 use crate::state::health::Outcome;
 use crate::state::instance::InFlight;
 use crate::state::metrics::count;
@@ -28,7 +27,7 @@ use crate::state::overload::Slot;
 use crate::state::rate_limit::client_key;
 use crate::state::snapshot::App;
 use crate::state::upstream::link::Link;
-use crate::state::upstream::{Connection, NotForwarded};
+use crate::state::upstream::{Connection, Failure, NotForwarded};
 
 const CLOSED: ErrorPage =
     ErrorPage::new(502, "The instance closed the connection without a response");

@@ -21,7 +21,7 @@ use crate::protocol::request_id::RequestId;
 use crate::protocol::response_head::ResponseHead;
 use crate::request::recording::Recording;
 use crate::state::overload::SLOW_MS;
-use crate::state::upstream::{Connection, NotForwarded, nothing_was_forwarded};
+use crate::state::upstream::{Connection, Failure, nothing_was_forwarded};
 
 /// Request body that waits for the instance to take it.
 const WAITING: usize = 64 * 1024;
@@ -44,29 +44,6 @@ pub(crate) enum Finish {
     Response { reusable: bool },
     /// The instance changed the protocol.
     Tunnel,
-}
-
-/// How it ended otherwise.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Failure {
-    /// The owner of the instance says that it got nothing.
-    NotForwarded(NotForwarded),
-    /// The instance closed the connection before the first byte of a response.
-    Closed,
-    /// The instance's node is suspected to be dead.
-    Suspected,
-    /// No response in time.
-    NoResponse,
-    /// The instance does not take the body.
-    Stalled,
-    BadResponse(&'static str),
-    /// The instance broke off or paused too long in the middle of a response.
-    CutOff,
-    Client(ClientError),
-    /// The client sends its body, or reads the response, too slowly.
-    ClientSlow,
-    /// What was kept of the request cannot be read back.
-    BodyLost,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,10 +15,13 @@ use crate::state::overload::slots::Slot;
 use crate::state::overload::window::{Entry, RouteKey};
 use crate::state::shared::Shared;
 use crate::state::snapshot::App;
-use crate::state::upstream::Connection;
+use crate::state::upstream::link::Link;
+use crate::state::upstream::{Connection, half_close};
 
 /// A request hangs once it has taken this long, and ten times as long as usual.
 const HANG: Duration = Duration::from_secs(4);
+/// Bounds the wait for an instance to notice that a client has left.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct OpenRequest<'a> {
     /// Borrowed while the client waits, because all threads share the reference count.
@@ -121,6 +124,19 @@ impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         if self.entry.number != 0 {
             self.app.lasting.queue.edit(|admission, _| admission.window.remove(self.entry));
+        }
+    }
+}
+
+impl Slot {
+    /// Closes the connection of a request whose client has left. A congested instance may still
+    /// work on the request, so the slot stays taken until it responds or closes.
+    fn abandon(self, mut connection: Box<Connection>) {
+        if self.instance.slots.is_congested() && matches!(connection.stream, Link::Http1(_)) {
+            tokio::spawn(async move {
+                let _ = timeout(ABANDON_TIMEOUT, half_close(&mut connection)).await;
+                drop(self);
+            });
         }
     }
 }

@@ -5,13 +5,13 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use crate::admit::Forwarding;
 use crate::client::ClientError;
 use crate::client::delivery::Delivery;
 use crate::client::request_body::RequestBody;
-use crate::forward::exchange::Failure;
 use crate::protocol::head::BodyLength;
+use crate::request::Forwarding;
 use crate::state::snapshot::App;
+use crate::state::upstream::Failure;
 
 impl Forwarding<'_> {
     /// Reads the body of the request before an instance is chosen, if it may be kept.

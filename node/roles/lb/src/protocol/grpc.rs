@@ -46,3 +46,11 @@ fn percent_encoded(message: &str) -> String {
         encoded
     })
 }
+
+/// The allowance for h2's bookkeeping that lets a peer fill `window` with empty gRPC messages,
+/// each in its own DATA frame. h2 charges up to 256 bytes per frame, and closes the connection
+/// when the allowance is used up.
+pub(crate) fn frame_budget(window: u32) -> usize {
+    const SMALLEST_MESSAGE: usize = 5;
+    window as usize / SMALLEST_MESSAGE * 256
+}

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::accept::proxy::Session;
 use crate::config::networks::Networks;
 use crate::protocol::request_head::RequestHead;
 use crate::protocol::rewrite::ForwardedBy;
+use crate::request::session::Session;
 
 /// Returns the rightmost entry of `X-Forwarded-For` that is not a trusted proxy. Entries to its
 /// left come from the client. The search stops at an entry that is not an address, and returns

@@ -2,13 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::admit::{Forwarding, Record, Refusal};
-use crate::protocol::error_page::ErrorPage;
 use crate::protocol::request_head::{Method, RequestHead};
+use crate::request::{Forwarding, NOT_IN_BUCKET, Record, Refusal};
 use crate::state::snapshot::App;
-
-/// Never sent: the request continues to the app.
-pub(crate) const NOT_IN_BUCKET: ErrorPage = ErrorPage::new(404, "The bucket has no such file");
 
 impl App {
     /// Whether the request reads a static file that is in a shared directory.
@@ -19,15 +15,6 @@ impl App {
             && matches!(request.method, Method::Get | Method::Head)
             && request.is_without_body()
             && request.upgrade.is_none()
-    }
-
-    /// Whether a request that may have arrived can be sent again. A repeated write to a bucket
-    /// could fail its own precondition, or undo another client's write.
-    pub fn may_repeat(&self, method: Method) -> bool {
-        match self.bucket_of {
-            Some(_) => matches!(method, Method::Get | Method::Head | Method::Options),
-            None => method.is_idempotent(),
-        }
     }
 }
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::admit::{Forwarding, Record, Refusal};
 use crate::client::ResponseContext;
 use crate::config::cache::{Asked, Cache, CachedBody, CachedResponse, Looked};
-use crate::forward::exchange::Failure;
 use crate::protocol::head::{BodyLength, HeadLimits, MAX_FIELDS};
 use crate::protocol::request_head::Method;
+use crate::request::{Forwarding, Record, Refusal};
 use crate::route::bucket::is_signed;
 use crate::state::rate_limit::RateLimiter;
 use crate::state::snapshot::App;
+use crate::state::upstream::Failure;
 
 /// How often a request asks the cache, waits included, before the app answers it.
 const LOOKS: usize = 6;

@@ -15,13 +15,13 @@ use rustix::net::SendFlags;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::admit::Forwarding;
 use crate::client::{Client, ClientError};
 use crate::config::cache::{BodyStream, CachedBody};
-use crate::forward::exchange::Failure;
 use crate::protocol::buffer::WriteBuffer;
 use crate::protocol::head::BodyLength;
+use crate::request::Forwarding;
 use crate::state::snapshot::App;
+use crate::state::upstream::Failure;
 
 /// Bytes of a file that are read at once.
 const READ_BYTES: u64 = 256 * 1024;

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 
-use crate::admit::{Forwarding, Record, Refusal};
 use crate::config::cache::{CachedBody, CachedResponse};
 use crate::protocol::request_head::{Method, split_port};
 use crate::protocol::rewrite::write_field;
+use crate::request::{Forwarding, Record, Refusal};
 use crate::state::snapshot::{App, host_key};
 
 /// Where authorities look for proofs (RFC 8555, 8.3).

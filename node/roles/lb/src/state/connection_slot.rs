@@ -15,18 +15,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rung_budget::{Permit, Tenant, min_free};
-use rung_net::Stream;
 use tokio::net::TcpStream;
 
-use crate::admit::{Forwarding, Refusal};
-use crate::client::Client;
 use crate::protocol::error_page::ErrorPage;
 use crate::state::client_limit::ClientPermit;
 use crate::state::metrics::count;
 use crate::state::shared::Shared;
 use crate::state::snapshot::App;
-use crate::state::upstream::Connection;
-use crate::state::upstream::link::Link;
 
 /// The lifetime of a connection that is accepted only to be sent a 503.
 pub(crate) const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,12 +55,12 @@ fn reserved_files(shared: &Shared) -> u64 {
 }
 
 /// An upper bound of the descriptors that were free when `socket` was opened.
-fn free_files(shared: &Shared, socket: &TcpStream) -> u64 {
+pub(crate) fn free_files(shared: &Shared, socket: &TcpStream) -> u64 {
     shared.config.limits.open_files.saturating_sub(socket.as_raw_fd().unsigned_abs().into())
 }
 
 /// Refuses an app that holds more than its share of the descriptors.
-fn check_files(shared: &Shared, app: &App, free: u64) -> Result<(), ErrorPage> {
+pub(crate) fn check_files(shared: &Shared, app: &App, free: u64) -> Result<(), ErrorPage> {
     if free > shared.config.limits.open_files / 2 {
         return Ok(());
     }
@@ -78,7 +73,7 @@ fn check_files(shared: &Shared, app: &App, free: u64) -> Result<(), ErrorPage> {
 }
 
 /// Counts a connection of `client`, if the app limits them.
-fn client_permit(
+pub(crate) fn client_permit(
     shared: &Shared,
     app: &App,
     client: IpAddr,
@@ -133,7 +128,7 @@ impl ConnectionSlot {
     }
 
     /// `client` is absent if the peer is a trusted proxy.
-    fn charge(&self, app: &App, client: Option<IpAddr>) -> Result<(), ErrorPage> {
+    pub fn charge(&self, app: &App, client: Option<IpAddr>) -> Result<(), ErrorPage> {
         let mut charge = self.charge.lock();
         if charge.as_ref().is_none_or(|charge| charge.tenant != app.tenant) {
             let new = self.new_charge(app, client);
@@ -158,35 +153,5 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.shared.connections.fetch_sub(1, Relaxed);
-    }
-}
-
-impl Forwarding<'_> {
-    /// Charges the client's connection to the app and to the client's IP address.
-    pub(crate) fn admit_connection(&mut self, app: &App) -> Result<(), Refusal> {
-        let Some(slot) = &self.session.slot else { return Ok(()) };
-        let (client, is_proxied) = (self.session.client, self.session.peer.is_some());
-        if let Err(page) = slot.charge(app, (!is_proxied).then_some(client)) {
-            if let Client::Http1(http1) = &mut *self.client {
-                http1.keep_alive = false;
-            }
-            return Err(Refusal::Page(page));
-        }
-        if is_proxied {
-            let permit = client_permit(&self.worker.shared, app, client);
-            self.session.client_permit = permit.map_err(Refusal::Page)?;
-        }
-        Ok(())
-    }
-
-    /// Checks a new socket to a local instance. One HTTP/2 client can cause many of these.
-    pub(crate) fn admit_upstream(&self, app: &App, connection: &Connection) -> Result<(), Refusal> {
-        let shared = &self.worker.shared;
-        match &connection.stream {
-            Link::Http1(Stream::Tcp(socket)) if !connection.reused => {
-                check_files(shared, app, free_files(shared, socket)).map_err(Refusal::Page)
-            }
-            _ => Ok(()),
-        }
     }
 }

@@ -95,6 +95,13 @@ pub(crate) struct Worker {
     pub log: Mutex<LogLines>,
 }
 
+impl Worker {
+    /// Whether new requests should be the last on their connection.
+    pub fn is_stopping(&self) -> bool {
+        self.shared.stopping.load(Relaxed)
+    }
+}
+
 impl Lasting {
     /// Connects to the nodes of the apps that have no ready instance in this data center.
     fn dial_ahead(&mut self, mesh: &Mesh, apps: &[Arc<App>]) {

@@ -13,7 +13,7 @@ use rung_proto::trials::Trials;
 use crate::config::networks::Networks;
 use crate::config::table::{AppRoute, Policy};
 use crate::protocol::custom_pages::CustomPage;
-use crate::protocol::request_head::split_port;
+use crate::protocol::request_head::{Method, split_port};
 use crate::state::budget::RetryBudget;
 use crate::state::client_limit::ClientCounts;
 use crate::state::hash_ring::HashRing;
@@ -86,6 +86,17 @@ pub(crate) struct App {
     pub ring: HashRing,
     /// What outlives a table.
     pub lasting: Arc<LastingApp>,
+}
+
+impl App {
+    /// Whether a request that may have arrived can be sent again. A repeated write to a bucket
+    /// could fail its own precondition, or undo another client's write.
+    pub fn may_repeat(&self, method: Method) -> bool {
+        match self.bucket_of {
+            Some(_) => matches!(method, Method::Get | Method::Head | Method::Options),
+            None => method.is_idempotent(),
+        }
+    }
 }
 
 /// The part of an app that is carried from table to table.

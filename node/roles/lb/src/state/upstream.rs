@@ -8,51 +8,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
 use rung_net::Stream;
-use rung_proto::InstanceId;
-use rung_transport::{CallError, Mesh, StreamKind, Traffic};
+use rung_transport::{CallError, Mesh, Traffic};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::client::ClientError;
 use crate::config::LbConfig;
 use crate::config::table::Place;
 use crate::protocol::buffer::{ReadBuffer, WriteBuffer};
+use crate::protocol::proxy_stream::{CANCELLED, PROXY_STREAM, REFUSED, UNREACHABLE, stream_header};
 use crate::state::instance::{Idle, Instance};
 use crate::state::upstream::http2_upstream::Http2Upstream;
 use crate::state::upstream::link::Link;
-
-/// Mesh streams that carry HTTP connections to instances.
-///
-/// The opener sends [`stream_header`]; the owner maps the stream to one TCP
-/// connection to that instance and copies bytes both ways.
-pub const PROXY_STREAM: StreamKind = StreamKind(1);
-/// The opener gave the stream up.
-pub const CANCELLED: u32 = 0x20;
-/// The owner does not have the instance, or it is draining; nothing was
-/// forwarded.
-pub const REFUSED: u32 = 0x21;
-/// The owner could not connect to the instance; nothing was forwarded.
-pub const UNREACHABLE: u32 = 0x22;
-
-/// Flag of [`stream_header`]: the stream may live long, it is for an upgrade or for HTTP/2.
-pub const LONG_LIVED: u8 = 1;
-
-/// The header of a proxy stream: the instance, 8 bytes big-endian, and flags.
-pub fn stream_header(instance: InstanceId, flags: u8) -> Bytes {
-    let mut header = BytesMut::with_capacity(9);
-    header.put_u64(instance.0);
-    header.put_u8(flags);
-    header.freeze()
-}
-
-/// Reads the header of a proxy stream. Never panics, whatever the bytes.
-pub fn parse_stream_header(header: &[u8]) -> Option<(InstanceId, u8)> {
-    let (id, flags) = header.split_first_chunk::<8>()?;
-    match flags {
-        [flags] => Some((InstanceId(u64::from_be_bytes(*id)), *flags)),
-        _ => None,
-    }
-}
 
 /// A connection to an instance; at most one request at a time.
 pub(crate) struct Connection {
@@ -220,16 +188,34 @@ pub(crate) enum NotForwarded {
     OverLimit,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// How an exchange with an instance failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Failure {
+    /// The owner of the instance says that it got nothing.
+    NotForwarded(NotForwarded),
+    /// The instance closed the connection before the first byte of a response.
+    Closed,
+    /// The instance's node is suspected to be dead.
+    Suspected,
+    /// No response in time.
+    NoResponse,
+    /// The instance does not take the body.
+    Stalled,
+    BadResponse(&'static str),
+    /// The instance broke off or paused too long in the middle of a response.
+    CutOff,
+    Client(ClientError),
+    /// The client sends its body, or reads the response, too slowly.
+    ClientSlow,
+    /// What was kept of the request cannot be read back.
+    BodyLost,
+}
 
-    #[test]
-    fn a_stream_header_names_the_instance_and_reads_back() {
-        let header = stream_header(InstanceId(0x0102), LONG_LIVED);
-        assert_eq!(&header[..], [0, 0, 0, 0, 0, 0, 1, 2, 1]);
-        assert_eq!(parse_stream_header(&header), Some((InstanceId(0x0102), 1)));
-        assert_eq!(parse_stream_header(&header[..8]), None);
-        assert_eq!(parse_stream_header(&[0; 10]), None);
-    }
+/// Waits until the instance responds or closes. `None` if the connection did not reach it.
+pub(crate) async fn half_close(connection: &mut Connection) -> Option<()> {
+    let closed = async {
+        connection.stream.shutdown().await?;
+        connection.stream.read(&mut [0; 1]).await
+    };
+    closed.await.err().as_ref().and_then(nothing_was_forwarded).is_none().then_some(())
 }

@@ -22,12 +22,11 @@ use rung_net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use crate::accept::http2_front::frame_budget;
 use crate::client::ClientError;
-use crate::forward::exchange::Failure;
 use crate::protocol::body::BadBody;
+use crate::protocol::grpc::frame_budget;
 use crate::protocol::head::HeadLimits;
-use crate::state::upstream::{NotForwarded, nothing_was_forwarded};
+use crate::state::upstream::{Failure, NotForwarded, nothing_was_forwarded};
 use request::RequestSender;
 use response::ResponseReader;
 
