@@ -76,86 +76,30 @@ use crate::output::Format;
 use crate::render::time::parse_duration;
 
 /// Groups the commands, which clap alone would list in one column.
-const TEMPLATE: &str = "\
-{about}
+const GROUPS: [(&str, &str); 10] = [
+    ("Getting started", "init deploy status logs env run db scale rollback doctor"),
+    ("Inspection", "dashboard top history events trace capacity alert explain audit"),
+    ("Apps", "releases restart cron app"),
+    ("Databases", "promote shard"),
+    ("Files, queues and caches", "files queue cache redis volume"),
+    ("Backups", "backup"),
+    ("Domains and CDN", "cert dns cdn"),
+    ("Nodes and roles", "node role move grow rebalance token upgrade recover"),
+    ("Data centers", "dc failover can-lose chaos"),
+    ("Operations and access", "op operator login context ui completions"),
+];
 
-{usage-heading} {usage}
-
-Getting started:
-  init         Write rung.toml and .rungignore for an existing project
-  deploy       Deploy an app from a directory
-  status       Show nodes, apps, operations and warnings
-  logs         Show the logs of an app or role
-  env          Manage an app's environment variables and secrets
-  run          Run a command in an app's release and environment
-  db           Manage databases, backups and connection URLs
-  scale        Set the number of processes, replicas or nodes of a role
-  rollback     Roll back an app to an earlier release
-  doctor       Check the cluster and suggest repairs
-
-Inspection:
-  dashboard    Serve the dashboard to a browser on this machine
-  top          Show the resource usage of nodes and instances
-  history      Show past request rates, errors, latency and other metrics
-  events       Show events of nodes, instances, roles and operations
-  trace        Trace a request from DNS to the database
-  capacity     Show the use, headroom and bottleneck of each tier
-  alert        List alerts, and manage their receivers, rules and silences
-  explain      Explain an error code, operation, node or autoscaling decision
-  audit        Show the audit log
-
-Apps:
-  releases     List an app's releases
-  restart      Restart an app's web and worker processes
-  cron         List and run cron jobs
-  app          List, show and remove apps
-
-Databases:
-  promote      Promote a replica to primary without data loss
-  shard        Shard a database across several primaries
-
-Files, queues and caches:
-  files        List, copy and delete the objects in apps' buckets
-  queue        Inspect and manage job queues
-  cache        Inspect and manage caches
-  redis        Inspect and copy apps' durable Redis
-  volume       List and delete volumes
-
-Backups:
-  backup       Set up off-site backups, and restore from them
-
-Domains and CDN:
-  cert         Manage TLS certificates for app domains
-  dns          Manage DNS records
-  cdn          Inspect and purge the CDN cache
-
-Nodes and roles:
-  node         List, drain, cordon and remove nodes
-  role         Assign a role to a node, or remove it
-  move         Move a role to another node
-  grow         Spread every tier over the nodes that were added
-  rebalance    Even out replicas, primaries and processes now
-  token        Manage join tokens
-  upgrade      Upgrade rungd on all nodes, one at a time
-  recover      Recover the control group after losing a majority of its voters
-
-Data centers:
-  dc           List, drain and route traffic to data centers
-  failover     Fail over from a running or lost data center
-  can-lose     Check whether the cluster survives losing nodes
-  chaos        Inject faults
-
-Operations and access:
-  op           List, show, watch and cancel operations
-  operator     Manage operators and their tokens for remote access
-  login        Log in to a remote cluster and save it as a context
-  context      List and switch between saved logins
-  ui           Print a link to a node's read-only dashboard
-  completions  Generate shell completions
-
-Options:
-{options}
-{after-help}";
+fn help_template(root: &clap::Command) -> String {
+    let entry = |name: &str| {
+        let about = root.find_subcommand(name)?.get_about()?.to_string();
+        Some(format!("  {name:<13}{}\n", about.split(';').next()?))
+    };
+    let list = |names: &str| names.split(' ').filter_map(entry).collect::<String>();
+    let groups = GROUPS.map(|(heading, names)| format!("{heading}:\n{}\n", list(names))).concat();
+    format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}\n{{after-help}}"
+    )
+}
 
 const AFTER: &str = "\
 Every change runs on the cluster as an operation. ctl streams its steps, and
@@ -178,7 +122,7 @@ Examples:
 
 /// Inspect and manage a Rung cluster
 #[derive(Parser, Debug)]
-#[command(name = "ctl", version, help_template = TEMPLATE, after_help = AFTER)]
+#[command(name = "ctl", version, after_help = AFTER)]
 #[command(max_term_width = 100, subcommand_required = true, arg_required_else_help = true)]
 pub struct Arguments {
     /// Data directory of the node to connect to [default: ./.rung/n1, or /var/lib/rung/data]

@@ -9,8 +9,9 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgMatches, Args, Command, CommandFactory, Error};
+use clap::error::ErrorKind::{ArgumentConflict, MissingRequiredArgument};
+use clap::error::{ContextKind, ContextValue};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, Error};
 use rung_proto::{Code, Failure};
 
 use super::Arguments;
@@ -62,11 +63,15 @@ pub fn value_name(argument: &Arg) -> &str {
     argument.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str())
 }
 
+/// The ID of a positional argument.
+fn positional(command: &Command, index: usize) -> &str {
+    command.get_positionals().nth(index).map_or("", |it| it.get_id().as_str())
+}
+
 /// Whether a list of names follows the app, so that only its position identifies the app.
 fn takes_names(command: &Command) -> bool {
-    ["COMMAND", "NAME", "ADDRESS"]
-        .contains(&command.get_positionals().nth(1).map_or("", value_name))
-        && command.get_positionals().any(|it| matches!(it.get_action(), clap::ArgAction::Append))
+    let is_list = |it: &Arg| matches!(it.get_action(), ArgAction::Append) && !it.is_last_set();
+    command.get_positionals().any(|it| is_list(it) && value_name(it) != "NAME=VALUE")
 }
 
 /// Whether the command may take its app from `./rung.toml`. Those that delete data may not.
@@ -78,28 +83,25 @@ pub fn may_infer(command: &Command) -> bool {
 
 /// The whole command tree. With `app`, commands no longer take their app as an argument.
 pub fn tree(app: Option<&'static str>) -> Command {
-    extend(Arguments::command(), app)
+    let root = extend(Arguments::command(), app);
+    let template = super::help_template(&root);
+    root.help_template(template)
 }
 
 fn extend(command: Command, app: Option<&'static str>) -> Command {
     let command = command.mut_subcommands(|sub| extend(sub, app));
     if command.get_name() == "scale" {
-        return command
-            .mut_args(|it| if it.get_id() == "app" { it.default_value(app) } else { it });
+        return command.mut_arg("app", |it| it.default_value(app));
     }
     let Some(slot) = Slot::of(&command) else { return command };
     let is_required = command.get_positionals().any(Arg::is_required_set);
-    let help = if is_required && may_infer(&command) {
-        "The app, instead of naming it in the first argument [default: the one in ./rung.toml]"
-    } else {
-        "The app, instead of naming it in the first argument"
-    };
+    let note = if is_required && may_infer(&command) { " [default: from ./rung.toml]" } else { "" };
+    let help = format!("The app, instead of naming it in the first argument{note}");
     let option = Arg::new(OPTION).short('a').long("app").value_name("APP").help(help);
     let command = command.arg(option.value_parser(NonEmptyStringValueParser::new()));
     let Some(app) = app else { return command };
-    let first = command.get_positionals().next().map(|it| it.get_id().clone());
-    command
-        .mut_args(|it| if Some(it.get_id()) == first.as_ref() { bind(it, slot, app) } else { it })
+    let first = positional(&command, 0).to_owned();
+    command.mut_args(|it| if *it.get_id() == first { bind(it, slot, app) } else { it })
 }
 
 fn bind(argument: Arg, slot: Slot, app: &'static str) -> Arg {
@@ -135,29 +137,21 @@ pub fn parse(words: &[OsString], manifest: &Path) -> Result<(ArgMatches, Option<
     let mut error = match root.try_get_matches_from_mut(words) {
         Ok(all) => {
             let (command, matches) = leaf(&root, &all);
-            let first = command.get_positionals().next().map(|it| it.get_id().as_str());
             let is_variable = command.get_name() == "set"
                 && Slot::of(command).is_some()
-                && first.and_then(|id| text(matches, id)).is_some_and(|it| it.contains('='));
+                && text(matches, positional(command, 0)).is_some_and(|it| it.contains('='));
             if text(matches, OPTION).is_none() && !is_variable {
                 return Ok((all, None));
             }
-            let kind = if is_variable {
-                ErrorKind::MissingRequiredArgument
-            } else {
-                ErrorKind::ArgumentConflict
-            };
+            let kind = if is_variable { MissingRequiredArgument } else { ArgumentConflict };
             Error::new(kind).with_cmd(command)
         }
         Err(error) => error,
     };
     let all = probe(words);
     let (command, matches) = leaf(&root, &all);
-    let next = command.get_positionals().nth(1).map_or("", |it| it.get_id().as_str());
-    let is_misplaced = || {
-        takes_names(command)
-            && matches.index_of(next).is_some_and(|at| Some(at) < matches.index_of(OPTION))
-    };
+    let next = || matches.index_of(positional(command, 1)).unwrap_or(usize::MAX);
+    let is_misplaced = || takes_names(command) && Some(next()) < matches.index_of(OPTION);
     if let Some(app) = text(matches, OPTION).filter(|_| !is_misplaced()) {
         return Ok((tree(Some(String::leak(app.to_owned()))).try_get_matches_from(words)?, None));
     }
@@ -165,8 +159,8 @@ pub fn parse(words: &[OsString], manifest: &Path) -> Result<(ArgMatches, Option<
     let is_positional = |name: &str| name.starts_with('<') && !name.starts_with("<-");
     let invalid =
         error.get(ContextKind::InvalidArg).map_or("<APP>".to_owned(), ToString::to_string);
-    let is_missing = error.kind() == ErrorKind::MissingRequiredArgument;
-    let may_be_app = is_missing || error.kind() == ErrorKind::ArgumentConflict;
+    let is_missing = error.kind() == MissingRequiredArgument;
+    let may_be_app = is_missing || error.kind() == ArgumentConflict;
     if Slot::of(command).is_some() && may_be_app && invalid.split(", ").any(is_positional) {
         if let Some((all, app)) = infer(words, manifest).filter(|_| is_missing) {
             return Ok((all, Some(app)));
@@ -191,7 +185,7 @@ pub fn infer(words: &[OsString], manifest: &Path) -> Option<(ArgMatches, String)
     let all = tree(Some(String::leak(app.clone()))).try_get_matches_from(words).ok()?;
     let root = Arguments::command();
     let (command, matches) = leaf(&root, &all);
-    let next = command.get_positionals().nth(1).and_then(|it| text(matches, it.get_id().as_str()));
+    let next = text(matches, positional(command, 1));
     let is_named = text(matches, OPTION).is_some() || next == Some(app.as_str());
     let has_app = Slot::of(command).is_some() || command.get_name() == "scale";
     (has_app && !is_named && is_safe(command, matches)).then_some((all, app))

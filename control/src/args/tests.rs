@@ -21,16 +21,13 @@ fn the_command_line_is_consistent() {
 }
 
 #[test]
-fn the_grouped_list_names_every_command_as_it_describes_itself() {
-    for command in Arguments::command().get_subcommands() {
-        let about = command.get_about().unwrap().to_string();
-        let listed = TEMPLATE.lines().find_map(|line| {
-            let text = line.strip_prefix("  ")?.strip_prefix(command.get_name())?;
-            text.starts_with(' ').then(|| text.trim())
-        });
-        let listed = listed.unwrap_or_else(|| panic!("{} is not listed", command.get_name()));
-        assert!(about.starts_with(listed), "{listed:?} is not {about:?}");
-    }
+fn every_command_is_in_one_group() {
+    let root = Arguments::command();
+    let mut all: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
+    let mut listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+    all.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(listed, all);
 }
 
 #[test]
@@ -50,9 +47,10 @@ fn every_command_says_what_it_does_and_every_leaf_has_an_example() {
 
 #[test]
 fn help_fits_eighty_columns_where_it_is_ours() {
+    let template = help_template(&Arguments::command());
     each(&Arguments::command(), &mut |command| {
         let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-        for line in TEMPLATE.lines().chain(after.lines()) {
+        for line in template.lines().chain(after.lines()) {
             assert!(line.chars().count() <= 90, "{}: {line}", command.get_name());
         }
     });

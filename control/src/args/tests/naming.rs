@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Command, FromArgMatches};
 
 use super::super::app_option::{Slot, infer, leaf, parse, text, tree};
-use super::super::{Arguments, TEMPLATE};
+use super::super::{Arguments, Command as Parsed, DbCommand, GROUPS};
 
 /// Commands and groups that are not about one app. Every other command must take `-a`.
 const WITHOUT_APP: &str = "alert add, alert rm, alert rule, alert silence, alert test, \
@@ -52,7 +52,12 @@ impl Project {
     fn parse(&self, line: &str) -> Result<(String, bool), String> {
         let parsed = parse(&words(line), &self.0.path().join("rung.toml"));
         let (matches, app) = parsed.map_err(|error| error.to_string())?;
-        Ok((format!("{:?}", Arguments::from_arg_matches(&matches).unwrap()), app.is_some()))
+        let mut arguments = Arguments::from_arg_matches(&matches).unwrap();
+        if let Parsed::Db(DbCommand::Archive { look: Some(_), setting }) = &mut arguments.command {
+            // `db archive ls` does not read the arguments of `db archive`.
+            setting.database = None;
+        }
+        Ok((format!("{arguments:?}"), app.is_some()))
     }
 
     fn meaning(&self, line: &str) -> String {
@@ -110,8 +115,8 @@ fn the_argument_the_option_and_the_manifest_mean_the_same() {
 
         let (here, line) = (Project::new(app), format!("{path} {within} {rest}"));
         let about = command.get_about().unwrap().to_string().to_lowercase();
-        let deletes = about.split(' ').any(|word| DELETES.contains(&word))
-            && !["shard merge"].contains(&path.as_str());
+        // A merge removes a shard, but keeps its rows.
+        let deletes = about.split(' ').any(|word| DELETES.contains(&word)) && path != "shard merge";
         let fallback = infer(&words(&line), &here.0.path().join("rung.toml"));
         if deletes || EXPLICIT.split(", ").any(|it| it == path) {
             assert!(fallback.is_none() && !here.parse(&line).is_ok_and(|it| it.1), "{line}");
@@ -183,7 +188,5 @@ fn the_same_things_are_spelled_the_same() {
             }
         }
     }
-    let first = TEMPLATE.split("\n\n").nth(2).unwrap().lines().skip(1);
-    let first: Vec<&str> = first.filter_map(|line| line.split_whitespace().next()).collect();
-    assert_eq!(first.join(" "), "init deploy status logs env run db scale rollback doctor");
+    assert_eq!(GROUPS[0].1, "init deploy status logs env run db scale rollback doctor");
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, ArgAction, Command};
 
-use super::super::TEMPLATE;
+use super::super::GROUPS;
 use super::super::app_option::{Slot, may_infer, tree, value_name};
 
 const INTRODUCTION: &str = "\
@@ -69,13 +69,11 @@ fn add_rows(page: &mut String, path: &str, command: &Command) {
 /// The sections are those of `ctl --help`.
 fn page() -> String {
     let (root, mut page) = (tree(None), INTRODUCTION.to_owned());
-    for line in TEMPLATE.lines().take_while(|line| *line != "Options:") {
-        if let Some(entry) = line.strip_prefix("  ") {
-            let name = entry.split(' ').next().unwrap();
+    for (heading, names) in GROUPS {
+        writeln!(page, "\n## {heading}\n\n| command | action | options |\n| --- | --- | --- |")
+            .unwrap();
+        for name in names.split(' ') {
             add_rows(&mut page, "ctl", root.find_subcommand(name).unwrap());
-        } else if let Some(heading) = line.strip_suffix(':') {
-            writeln!(page, "\n## {heading}\n\n| command | action | options |\n| --- | --- | --- |")
-                .unwrap();
         }
     }
     page
