@@ -30,7 +30,8 @@ fn synopsis(argument: &Arg) -> String {
         _ if argument.is_last_set() => format!("-- {value}"),
         _ => value.to_owned(),
     };
-    let more = if matches!(argument.get_action(), ArgAction::Append) { "..." } else { "" };
+    let repeats = matches!(argument.get_action(), ArgAction::Append);
+    let more = if repeats && !name.ends_with("...") { "..." } else { "" };
     if argument.is_required_set() { format!("{name}{more}") } else { format!("[{name}{more}]") }
 }
 
