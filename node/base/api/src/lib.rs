@@ -1,97 +1,7 @@
 //! The JSON that a node's admin API serves and `ctl -o json` prints, and the [`soft`] state that
 //! nodes publish.
 //!
-//! | method and path | answer |
-//! | --- | --- |
-//! | `GET /api/v1/status` | [`Status`] |
-//! | `GET /api/v1/events?since=N&follow=true` | lines of [`Event`] |
-//! | `GET /api/v1/operations` | a list of [`Operation`] |
-//! | `GET /api/v1/operations/N?follow=true` | lines of [`Operation`], the last one finished |
-//! | `POST /api/v1/operations` with a [`ChangeRequest`] | [`ChangeAnswer`] |
-//! | `PUT /api/v1/bundles` with a packed app | [`BundleStored`] |
-//! | `GET /api/v1/logs?app=A&role=R&node=N&lines=K&follow=true` | lines of [`LogLine`] |
-//! | `GET /api/v1/logs/search?...`, see [`LogSearch`] | lines of [`LogRecord`] |
-//! | `GET /api/v1/top` | [`Top`] |
-//! | `GET /api/v1/history?metrics=M,N&app=A&by=L&last=MS` | [`History`] |
-//! | `GET /api/v1/audit` | a list of [`AuditEntry`] |
-//! | `GET /api/v1/capacity` | a list of [`TierCapacity`], by ascending headroom |
-//! | `GET /api/v1/doctor` | a list of [`Finding`] |
-//! | `GET /api/v1/apps/A/env` | a list of [`EnvName`] |
-//! | `GET /api/v1/databases/D/url` | a [`DatabaseUrl`] |
-//! | `GET /api/v1/databases/D/url/LOGIN` | the same for a further login |
-//! | `GET /api/v1/databases/D/roles` | a list of [`DatabaseRole`] |
-//! | `GET /api/v1/databases/D/settings` | a list of [`DatabaseSetting`] |
-//! | `POST /api/v1/databases/D/backup` with a [`BackupRequest`] | [`BackupDone`] |
-//! | `POST /api/v1/databases/D/restore` with a [`BackupRequest`] | [`RestoreReport`] |
-//! | `GET /api/v1/databases/D/move` | a list of [`Finding`]: the risks of a move |
-//! | `POST /api/v1/databases/D/restore-with-roles` | the same, and creates the roles of the dump |
-//! | `POST /api/v1/databases/D/move` with a [`MoveRequest`] | [`MoveDone`] |
-//! | `POST /api/v1/databases/D/restore-archive` with an [`ArchiveRestore`] | [`RestoreDone`] |
-//! | `POST /api/v1/databases/D/scrub` with a [`ScrubRequested`] | [`ScrubStarted`] |
-//! | `POST /api/v1/archives` with an [`ArchiveRequest`] | an [`ArchiveContent`] |
-//! | `GET /api/v1/databases/D/tails` | a list of [`Tail`] |
-//! | `GET /api/v1/databases/D/tails/FILE` | a [`TailPage`] |
-//! | `POST /api/v1/databases/D/tails/replay` with a [`TailRequest`] | [`TailReplayed`] |
-//! | `GET /api/v1/databases/D/shards` | [`Shards`] |
-//! | `GET /api/v1/databases/D/shards/advice` | [`ShardAdvice`] |
-//! | `GET /api/v1/databases/D/shards/hot` | [`HotShardKeys`] |
-//! | `POST /api/v1/databases/D/shards/tables` with a [`TableSpreadRequest`] | the same |
-//! | `POST /api/v1/databases/D/shards/locate` with a [`KeyRequest`] | a [`KeyPlace`] |
-//! | `POST /api/v1/databases/D/shards/rehearse` with a [`ShardChange`] | a [`ShardRehearsal`] |
-//! | `GET /api/v1/databases` | a [`DatabaseTop`] |
-//! | `POST /api/v1/databases/NAME/terminate` | takes a [`TerminateRequest`]; the [`SqlSession`] |
-//! | `GET /api/v1/routes?app=&since=&sort=` | a [`TrafficTop`] |
-//! | `GET /api/v1/roles/cdn/ORDER/MOST` | a [`CdnStored`] |
-//! | `GET /api/v1/roles/lb/certificates` | [`Certificates`] |
-//! | `POST /api/v1/roles/lb/certificates/read` with [`CertificateFiles`] | an [`IssuedCertificate`] |
-//! | `GET /api/v1/roles/dns` | a list of [`DnsZone`] |
-//! | `GET /api/v1/roles/dns/geo` | a [`GeoRouting`] |
-//! | `GET /api/v1/roles/dns/secondaries` | a list of [`Secondary`] |
-//! | `GET /api/v1/roles/dns/files/DOMAIN` | its zone file |
-//! | `GET /api/v1/roles/dns/check/DOMAIN` | a list of [`Finding`] about its records |
-//! | `GET /api/v1/roles/dns/ds/DOMAIN[/RESOLVER]` | a [`Finding`] about its DS record |
-//! | `POST /api/v1/roles/dns/read` with a [`DnsText`] | a [`DnsRead`] |
-//! | `GET /api/v1/roles/web/cron` | a list of [`CronJob`] |
-//! | `GET /api/v1/roles/web/stores` | a list of [`StoreInfo`] |
-//! | `GET /api/v1/roles/web/releases/APP` | a list of [`AppRelease`], newest first |
-//! | `GET /api/v1/roles/web/releases/APP/history` | a list of [`ReleaseSummary`], newest first |
-//! | `GET /api/v1/roles/web/runs/APP` | a list of [`AppRun`], newest first |
-//! | `GET /api/v1/roles/web/unsaved/APP` | a list of [`Finding`] about files that a restart discards |
-//! | `POST /api/v1/roles/web/unsaved/APP` with the next `[volume] dirs` | a list of [`crate::soft::UnsavedFiles`] |
-//! | `POST /api/v1/roles/web/variables/APP` with the addresses of tunnels, by role | the variables of the app's stores |
-//! | `GET /api/v1/roles/files` | a list of [`BucketInfo`] |
-//! | `GET /api/v1/roles/files/APP/access` | a [`BucketAccess`] |
-//! | `GET /api/v1/roles/redis` | a list of [`RedisInfo`] |
-//! | `GET /api/v1/roles/redis/APP/url` | a [`RedisUrl`] |
-//! | `GET /api/v1/roles/control/alerts` | [`Alerts`] |
-//! | `POST /api/v1/roles/control/alerts/test[/RECEIVER]` | a list of [`ReceiverTest`] |
-//! | `GET /api/v1/roles/control/backup` | a [`BackupStatus`] |
-//! | `POST /api/v1/roles/control/backup/claim` with a [`BackupSetup`] | its [`BackupTarget`], now reserved for this cluster |
-//! | `POST /api/v1/roles/control/backup/flush` | a [`BackupStatus`]; every node begins to upload |
-//! | `POST /api/v1/roles/control/backup/trial` | a [`BackupStatus`]; a trial restore begins |
-//! | `POST /api/v1/roles/control/backup/restore` with an [`AppRestoreRequest`] | a [`ChangeAnswer`] |
-//! | `GET /api/v1/runs/N/attach` | an upgrade to the frames of [`rung_proto::run`] |
-//! | `GET /api/v1/roles/worker/scaling` | a list of [`Scaling`] |
-//! | `GET`, `POST /api/v1/roles/ROLE/...` | what another role answers |
-//! | `GET /api/v1/tokens` | a list of [`Token`] |
-//! | `POST /api/v1/tokens` with a [`TokenRequest`] | [`TokenCreated`] |
-//! | `DELETE /api/v1/tokens/ID` | the revoked [`Token`] |
-//! | `GET /api/v1/operators` | [`Operators`] |
-//! | `GET /api/v1/login` | [`Login`] |
-//! | `POST /api/v1/sessions` | [`SessionLink`] |
-//!
-//! A refusal is a [`Failure`](rung_proto::Failure) with the status 400 (asked for
-//! wrongly), 404, 405, 409 (a precondition), 503 (no quorum, unreachable,
-//! outcome unknown) or 500. Lines are newline-delimited JSON; a stream that is
-//! cut off has no final chunk.
-//!
-//! The port of `rungd --admin` serves it over TLS to operators, who send an
-//! [`OperatorToken`] as a bearer token; `rung_admin::access` lists their rights.
-//!
-//! All of it is served on the unix socket. On TCP a browser with a session may
-//! GET `status`, `events`, `operations` and `top`, without `follow`, and a
-//! refusal may also have the status 401 (no session), 403 (another site) or 421
-//! (not by this name).
+//! [`endpoints`] declares the requests, and `docs/reference/admin-api.md` lists them.
 
 mod alerts;
 mod archives;
@@ -107,6 +17,7 @@ mod cron;
 mod database_roles;
 mod databases;
 mod dns;
+pub mod endpoints;
 mod files;
 mod findings;
 mod geo;
@@ -189,7 +100,9 @@ pub use queues::{
     ReplayRequest, WaitingJob, WaitingJobs,
 };
 pub use redis::{RedisInfo, RedisUrl};
-pub use releases::{AppRelease, AppRun, ReleaseOutcome, ReleaseSource, ReleaseSummary};
+pub use releases::{
+    AppRelease, AppRun, PlannedMount, ReleaseOutcome, ReleaseSource, ReleaseSummary,
+};
 pub use routes::{ClientTop, RouteOrder, RouteTop, TrafficTop};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};

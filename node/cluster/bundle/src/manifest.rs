@@ -45,9 +45,10 @@ pub use metrics::MAX_METRICS;
 pub use proxy::Proxy;
 pub use redis::Redis;
 pub use routing::{Balance, Rate, Routing};
+pub use rung_api::PlannedMount;
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use services::{Service, ServiceLink};
-pub use volume::{PlannedMount, Volume};
+pub use volume::Volume;
 pub use web::{Serve, Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
 

@@ -1,14 +1,10 @@
-//! The rights of operators. A request over TLS is refused unless it is listed here.
+//! The rights of operators. A request over TLS is refused unless its endpoint is declared.
 //!
-//! [`ROUTES`] lists the right that each endpoint needs, and [`of_change`] that of each change. The
-//! Unix socket has every right.
-
-mod routes;
+//! Each endpoint declares its right in [`rung_api::endpoints`], and [`of_change`] lists that of
+//! each change. The Unix socket has every right.
 
 use rung_api::{BackupChange, BackupTarget, Change, Operator, OperatorRole, Purge};
 use rung_proto::{Code, Failure};
-
-pub use routes::{Need, ROUTES, Route, find_route};
 
 /// What a request requires of an operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

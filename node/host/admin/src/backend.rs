@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use rung_api::endpoints::{Endpoint, Group};
 use rung_api::{
     AuditEntry, BundleStored, CanLose, ChangeAnswer, ChangeRequest, ChaosDone, ClusterRecovered,
     EnvName, Event, FaultRequest, Finding, LogLine, LogRecord, LogSearch, Operation, Operators,
@@ -48,9 +49,32 @@ pub struct RoleRequest {
 }
 
 impl RoleRequest {
-    /// The verb and the path, to match on.
+    /// The request for an endpoint of a role.
+    pub(crate) fn to<E: Endpoint>(endpoint: &E, body: Bytes) -> Self {
+        let verb = if E::ROUTE.method == "GET" { Verb::Get } else { Verb::Post };
+        let mut path = endpoint.segments();
+        path.drain(..if path[0] == "roles" { 2 } else { 1 });
+        Self { verb, path, body }
+    }
+
+    /// The endpoint that it names, if the group has it.
+    pub fn find<G: Group>(&self, role: Role) -> Option<G> {
+        let (verb, path) = self.parts();
+        let method = if verb == Verb::Get { "GET" } else { "POST" };
+        G::find(method, &[&["roles", role.name()], &path[..]].concat())
+    }
+
+    /// The verb and the path.
     pub fn parts(&self) -> (Verb, Vec<&str>) {
         (self.verb, self.path.iter().map(String::as_str).collect())
+    }
+
+    /// The body, of the type that the endpoint declares.
+    ///
+    /// # Errors
+    /// As [`RoleRequest::json`].
+    pub fn body<T: DeserializeOwned>(&self, _: &impl Endpoint<Request = T>) -> Result<T, Failure> {
+        self.json()
     }
 
     /// The body.

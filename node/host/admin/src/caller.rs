@@ -1,6 +1,7 @@
 //! The sender of a request, and the checks of its rights that depend on the request's body.
 
-use rung_api::{AppRestoreRequest, BackupRequest, BackupSetup, ChangeRequest, Operator};
+use rung_api::endpoints::{BackupApi, DbApi};
+use rung_api::{ChangeRequest, Operator};
 use rung_proto::{Failure, Role};
 
 use crate::access::{self, Right};
@@ -52,15 +53,15 @@ impl Caller {
         if matches!(self, Self::Local(_)) {
             return Ok(request);
         }
-        match (role, &request.parts().1[..]) {
-            (Role::Db, [_, "backup"]) if request.json::<BackupRequest>()?.path.is_some() => {
+        match (request.find(role), request.find(role)) {
+            (Some(DbApi::BackUpDatabase(it)), _) if request.body(&it)?.path.is_some() => {
                 self.require(Right::Local)?;
             }
-            (Role::Control, ["backup", "claim"]) => {
-                self.require(access::of_backup_target(&request.json::<BackupSetup>()?.target))?;
+            (_, Some(BackupApi::ClaimBackupTarget(it))) => {
+                self.require(access::of_backup_target(&request.body(&it)?.target))?;
             }
-            (Role::Control, ["backup", "restore"]) => {
-                let mut restore: AppRestoreRequest = request.json()?;
+            (_, Some(BackupApi::RestoreApp(it))) => {
+                let mut restore = request.body(&it)?;
                 restore.requested_by = self.requester(&restore.requested_by);
                 let body = respond::json_line(&restore).into();
                 return Ok(RoleRequest { body, ..request.clone() });

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::body::Incoming;
+use rung_api::endpoints::{BackUpDatabase, Endpoint};
 use rung_api::{BackupDone, BackupRequest};
 use rung_proto::{Code, Failure, Role};
 use rung_sched::blocking;
 
-use crate::backend::{Backend, RoleRequest, Verb};
+use crate::backend::{Backend, RoleRequest};
 use crate::local::run_change;
 use crate::respond::{self, Reply};
 use crate::server::Shared;
@@ -53,7 +54,7 @@ async fn write(
     database: String,
     path: &Path,
 ) -> Result<(File, BackupDone), Failure> {
-    let response = call(backend, database, "backup", path).await?;
+    let response = call(backend, BackUpDatabase { database }, path).await?;
     let done: BackupDone = serde_json::from_slice(&response).map_err(internal)?;
     let (file, bytes) = blocking(|| {
         let file = File::open(path)?;
@@ -66,8 +67,7 @@ async fn write(
 /// Handles `PUT /api/v1/dumps/DATABASE`. The restore starts only once the body is complete.
 pub async fn restore(
     shared: &Shared,
-    database: String,
-    action: &'static str,
+    endpoint: impl Endpoint<Request = BackupRequest> + Send + 'static,
     mut body: Incoming,
 ) -> Result<Reply, Failure> {
     let upload = match receive(shared, &mut body).await {
@@ -80,7 +80,7 @@ pub async fn restore(
     };
     let work = move |backend: Arc<dyn Backend>| async move {
         let upload = upload;
-        call(&*backend, database, action, upload.path()).await
+        call(&*backend, endpoint, upload.path()).await
     };
     Ok(respond::written_json(run_change(shared, shared.config.limits.backup, work).await?))
 }
@@ -103,14 +103,13 @@ async fn receive(shared: &Shared, body: &mut Incoming) -> Result<upload::Upload,
 
 async fn call(
     backend: &dyn Backend,
-    database: String,
-    action: &str,
+    endpoint: impl Endpoint<Request = BackupRequest>,
     file: &Path,
 ) -> Result<Bytes, Failure> {
     let file = std::path::absolute(file).map_err(internal)?;
     let body = respond::json_line(&BackupRequest { path: Some(file.display().to_string()) });
-    let path = vec![database, action.to_owned()];
-    backend.ask_role(Role::Db, RoleRequest { verb: Verb::Post, path, body: body.into() }).await
+    let request = RoleRequest::to(&endpoint, body.into());
+    backend.ask_role(Role::Db, request).await
 }
 
 fn not_written(error: io::Error) -> Failure {

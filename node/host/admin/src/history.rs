@@ -1,6 +1,7 @@
 //! `GET /api/v1/history`: past values of metrics.
 
 use rung_api::HistoryQuery;
+use rung_api::endpoints::GetHistory;
 use rung_proto::Failure;
 
 use crate::query::Query;
@@ -29,7 +30,7 @@ pub fn parse(query: &str) -> Result<HistoryQuery, Failure> {
 
 pub async fn handle(shared: &Shared, query: &str) -> Result<Reply, Failure> {
     let history = shared.backend.history(parse(query)?);
-    Ok(respond::json(&within(shared.config.limits.read, history).await?))
+    Ok(respond::to(&GetHistory, &within(shared.config.limits.read, history).await?))
 }
 
 #[cfg(test)]

@@ -8,7 +8,12 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use rung_api::{FaultRequest, RecoverRequest, SessionLink, TokenRequest};
+use rung_api::endpoints::{
+    AlertApi, CreateSession, CreateToken, Endpoint, Group, HostApi, InjectFault, PREFIX, PutBundle,
+    ROUTES, ReadArchive, ReadLogs, RecoverCluster, RemoteApi, RestoreDatabase, RestoreWithRoles,
+    RevokeToken, SubmitChange, without_alias,
+};
+use rung_api::{ChangeRequest, SessionLink};
 use rung_proto::{Code, Failure, Role};
 use rung_system::now_ms;
 use serde::de::DeserializeOwned;
@@ -39,7 +44,7 @@ pub async fn handle(
     let uri = request.uri().clone();
     let (path, query) = (uri.path(), uri.query().unwrap_or(""));
     let started = Instant::now();
-    let reply = match path.strip_prefix("/api/v1/") {
+    let reply = match path.strip_prefix(PREFIX) {
         Some(rest) => {
             let segments: Vec<&str> = rest.split('/').collect();
             let known =
@@ -70,120 +75,109 @@ async fn route(
     query: &str,
     request: Request<Incoming>,
 ) -> Result<Reply, Failure> {
-    if let (&Method::GET, ["logs", "search"]) = (request.method(), path) {
-        return crate::log_search::handle(shared, caller, query).await;
-    }
-    if let (&Method::GET, ["routes"]) = (request.method(), path) {
-        return crate::log_search::routes(shared, query).await;
-    }
-    // `logs` alone has a query here.
-    if path != ["logs"] {
+    let method = request.method().clone();
+    let endpoint = HostApi::find(method.as_str(), path);
+    let takes_query = matches!(endpoint, Some(HostApi::SearchLogs(_) | HostApi::GetTraffic(_)));
+    if !takes_query && ReadLogs::ROUTE.capture(path).is_none() {
         Query::parse(query, &[])?;
     }
-    if let (&Method::GET, ["runs", id, "attach"]) = (request.method(), path) {
-        return attach::upgrade(shared, id, request).await;
+    if let Some(endpoint) = endpoint {
+        return serve(shared, caller, endpoint, path, query, request).await;
     }
-    let (head, body) = request.into_parts();
-    match (head.method.as_str(), path) {
-        ("POST", ["operations"]) => change(shared, caller, body).await,
-        ("GET", ["idempotency-key"]) => Ok(respond::json(&shared.backend.idempotency_key())),
-        ("POST", ["changes", key]) => {
-            Ok(respond::json(&keyed_change(shared, caller, key, false, body).await??))
+    if let Some(AlertApi::ListAlerts(it)) = AlertApi::find(method.as_str(), path) {
+        let request = RoleRequest::to(&it, Bytes::new());
+        let json = ask(shared, shared.backend.ask_role(Role::Control, request)).await?;
+        return Ok(respond::written_json(format.restrict_alerts(json).await));
+    }
+    // Each role finds the endpoint itself.
+    let (allowed, full_path) = (allowed(path), without_alias(path));
+    match full_path[..] {
+        _ if allowed.is_empty() => Ok(respond::not_found(&format!("{PREFIX}{}", path.join("/")))),
+        ["roles", role, ref about @ ..] if allowed.contains(&method.as_str()) => {
+            let role = role_named(role)?;
+            if method == Method::GET {
+                return look(shared, role, role_request(Verb::Get, about, Bytes::new())?).await;
+            }
+            act(shared, caller, role, about, request.into_body()).await
         }
-        ("POST", ["changes", key, "retry"]) => {
-            Ok(respond::json(&keyed_change(shared, caller, key, true, body).await?))
-        }
-        ("PUT", ["bundles"]) => put_bundle(shared, body).await,
-        ("GET", ["logs"]) => logs(shared, caller, query).await,
-        ("GET", ["audit"]) => Ok(respond::json(&ask(shared, shared.backend.audit()).await?)),
-        ("GET", ["capacity"]) => Ok(respond::json(&ask(shared, shared.backend.capacity()).await?)),
-        ("GET", ["doctor"]) => Ok(respond::json(&ask(shared, shared.backend.doctor()).await?)),
-        ("GET", ["traces", id]) => {
-            let unread = |why: String| Failure::new(Code::Usage, why);
-            let id = segment(id)?.parse().map_err(unread)?;
-            Ok(respond::json(&ask(shared, shared.backend.trace(id)).await?))
-        }
-        ("GET", ["can-lose", wanted @ ..]) if !wanted.is_empty() => {
-            let wanted = wanted.iter().map(|name| segment(name)).collect::<Result<_, _>>()?;
-            Ok(respond::json(&ask(shared, shared.backend.can_lose(wanted)).await?))
-        }
-        ("POST", ["chaos"]) => make_fault(shared, caller, body).await,
-        ("GET", ["apps", app, "env"]) => {
-            let app = segment(app)?;
-            Ok(respond::json(&ask(shared, shared.backend.env(app)).await?))
-        }
-        ("POST", ["recover"]) => recover(shared, caller, body).await,
-        ("GET", ["databases"]) => look(shared, Role::Db, &[], Bytes::new()).await,
-        ("GET", ["databases", about @ ..]) if permits(path, "GET") => {
-            look(shared, Role::Db, about, Bytes::new()).await
-        }
-        ("POST", ["databases", about @ ..]) if permits(path, "POST") => {
-            act(shared, caller, Role::Db, about, body).await
-        }
-        ("POST", ["archives"]) => {
-            let body = read_body(shared, body).await?;
-            look(shared, Role::Db, &["archives"], body).await
-        }
-        ("GET", ["roles", "control", "alerts"]) => alerts(shared, format).await,
-        ("GET", ["roles", role, about @ ..]) => {
-            look(shared, role_named(role)?, about, Bytes::new()).await
-        }
-        ("POST", ["roles", role, about @ ..]) => {
-            act(shared, caller, role_named(role)?, about, body).await
-        }
-        ("POST", ["dumps", database]) => dumps::download(shared, segment(database)?).await,
-        ("PUT", ["dumps", database]) => {
-            dumps::restore(shared, segment(database)?, "restore", body).await
-        }
-        ("PUT", ["dumps", database, "with-roles"]) => {
-            dumps::restore(shared, segment(database)?, "restore-with-roles", body).await
-        }
-        ("GET", ["operators"]) => {
-            Ok(respond::json(&ask(shared, shared.backend.operators()).await?))
-        }
-        ("GET", ["tokens"]) => Ok(respond::json(&ask(shared, shared.backend.tokens()).await?)),
-        ("POST", ["tokens"]) => create_token(shared, caller, body).await,
-        ("DELETE", ["tokens", id]) => revoke_token(shared, caller, segment(id)?).await,
-        ("POST", ["sessions"]) => Ok(open_session(shared)),
-        (_, path) => Ok(match allowed(path) {
-            Some(methods) => respond::method_not_allowed(methods),
-            None => respond::not_found(&format!("/api/v1/{}", path.join("/"))),
-        }),
+        _ => Ok(respond::method_not_allowed(&allowed.join(", "))),
     }
 }
 
-/// The methods of a path that exists.
-fn allowed(path: &[&str]) -> Option<&'static str> {
-    Some(match path {
-        ["operations"] => "GET, POST",
-        ["tokens"] | ["databases", _, "move"] => "GET, POST",
-        ["status" | "events" | "top" | "logs" | "audit" | "doctor" | "databases"] => "GET",
-        ["operations", _]
-        | ["apps", _, "env"]
-        | ["databases", _, "url" | "tails" | "shards" | "metrics" | "settings"] => "GET",
-        ["databases", _, "backup" | "restore" | "restore-archive" | "scrub"]
-        | ["databases", _, "tails", "replay"]
-        | ["databases", _, "terminate" | "restore-with-roles"]
-        | ["databases", _, "shards", "tables" | "locate" | "rehearse"]
-        | ["archives" | "recover" | "chaos"] => "POST",
-        ["can-lose", _, ..] | ["traces", _] | ["runs", _, "attach"] => "GET",
-        ["databases", _, "tails", _] | ["databases", _, "shards", "advice" | "hot"] => "GET",
-        ["idempotency-key" | "operators" | "history" | "capacity" | "routes"] => "GET",
-        ["logs", "search"] => "GET",
-        ["databases", _, "roles"] | ["databases", _, "url", _] => "GET",
-        ["dumps", _, "with-roles"] => "PUT",
-        ["dumps", _] => "POST, PUT",
-        ["changes", _] | ["changes", _, "retry"] => "POST",
-        ["tokens", _] => "DELETE",
-        ["bundles"] => "PUT",
-        ["sessions"] => "POST",
-        ["roles", _, ..] => "GET, POST",
-        _ => return None,
+async fn serve(
+    shared: &Arc<Shared>,
+    caller: &Caller,
+    endpoint: HostApi,
+    path: &[&str],
+    query: &str,
+    request: Request<Incoming>,
+) -> Result<Reply, Failure> {
+    let backend = &shared.backend;
+    Ok(match endpoint {
+        HostApi::SubmitChange(_) => change(shared, caller, request.into_body()).await?,
+        HostApi::GetIdempotencyKey(it) => respond::to(&it, &backend.idempotency_key()),
+        HostApi::SubmitKeyedChange(it) => {
+            let change = read_json(shared, &it, request.into_body()).await?;
+            respond::to(&it, &keyed_change(shared, caller, &it.key, false, change).await??)
+        }
+        HostApi::RetryChange(it) => {
+            let change = read_json(shared, &it, request.into_body()).await?;
+            respond::to(&it, &keyed_change(shared, caller, &it.key, true, change).await?)
+        }
+        HostApi::PutBundle(_) => put_bundle(shared, request.into_body()).await?,
+        HostApi::AttachRun(it) => attach::upgrade(shared, &it.run, request).await?,
+        HostApi::ReadLogs(_) => logs(shared, caller, query).await?,
+        HostApi::SearchLogs(_) => crate::log_search::handle(shared, caller, query).await?,
+        HostApi::GetTraffic(_) => crate::log_search::routes(shared, query).await?,
+        HostApi::GetTrace(it) => {
+            let unread = |why: String| Failure::new(Code::Usage, why);
+            let id = segment(&it.id)?.parse().map_err(unread)?;
+            respond::to(&it, &ask(shared, backend.trace(id)).await?)
+        }
+        HostApi::ListFindings(it) => respond::to(&it, &ask(shared, backend.doctor()).await?),
+        HostApi::GetCapacity(it) => respond::to(&it, &ask(shared, backend.capacity()).await?),
+        HostApi::CheckLoss(it) => {
+            let wanted = path[1..].iter().map(|name| segment(name)).collect::<Result<_, _>>()?;
+            respond::to(&it, &ask(shared, backend.can_lose(wanted)).await?)
+        }
+        HostApi::ListEnv(it) => {
+            respond::to(&it, &ask(shared, backend.env(segment(&it.app)?)).await?)
+        }
+        HostApi::DownloadDump(it) => dumps::download(shared, segment(&it.database)?).await?,
+        HostApi::UploadDump(it) => {
+            let restore = RestoreDatabase::new(segment(&it.database)?);
+            dumps::restore(shared, restore, request.into_body()).await?
+        }
+        HostApi::UploadDumpWithRoles(it) => {
+            let restore = RestoreWithRoles::new(segment(&it.database)?);
+            dumps::restore(shared, restore, request.into_body()).await?
+        }
+        HostApi::InspectArchive(_) => {
+            let body = read_body(shared, request.into_body()).await?;
+            look(shared, Role::Db, RoleRequest::to(&ReadArchive, body)).await?
+        }
+        HostApi::ListAudit(it) => respond::to(&it, &ask(shared, backend.audit()).await?),
+        HostApi::ListOperators(it) => respond::to(&it, &ask(shared, backend.operators()).await?),
+        HostApi::ListTokens(it) => respond::to(&it, &ask(shared, backend.tokens()).await?),
+        HostApi::CreateToken(_) => create_token(shared, caller, request.into_body()).await?,
+        HostApi::RevokeToken(it) => revoke_token(shared, caller, &it).await?,
+        HostApi::InjectFault(_) => make_fault(shared, caller, request.into_body()).await?,
+        HostApi::RecoverCluster(_) => recover(shared, caller, request.into_body()).await?,
+        HostApi::CreateSession(_) => open_session(shared),
     })
 }
 
-fn permits(path: &[&str], method: &str) -> bool {
-    allowed(path).is_some_and(|methods| methods.contains(method))
+/// The methods of a path, or none if it does not exist here.
+fn allowed(path: &[&str]) -> Vec<&'static str> {
+    match path {
+        ["roles", _, ..] => return vec!["GET", "POST"],
+        _ if RemoteApi::find("GET", path).is_some() => return Vec::new(),
+        _ => {}
+    }
+    // The alias `databases` has only the paths that are declared with it.
+    let mut routes = ROUTES.iter().filter(|route| !route.path.starts_with("roles/"));
+    let declared = routes.find(|route| route.capture(path).is_some()).map(|route| route.path);
+    ROUTES.iter().filter(|route| Some(route.path) == declared).map(|route| route.method).collect()
 }
 
 pub fn segment(text: &str) -> Result<String, Failure> {
@@ -196,20 +190,13 @@ fn role_named(text: &str) -> Result<Role, Failure> {
     text.parse().map_err(|error| Failure::new(Code::NotFound, format!("{error}")))
 }
 
-fn request(verb: Verb, about: &[&str], body: Bytes) -> Result<RoleRequest, Failure> {
+fn role_request(verb: Verb, about: &[&str], body: Bytes) -> Result<RoleRequest, Failure> {
     let path = about.iter().map(|text| segment(text)).collect::<Result<_, _>>()?;
     Ok(RoleRequest { verb, path, body })
 }
 
-async fn alerts(shared: &Shared, format: ClientFormat) -> Result<Reply, Failure> {
-    let request = request(Verb::Get, &["alerts"], Bytes::new())?;
-    let json = ask(shared, shared.backend.ask_role(Role::Control, request)).await?;
-    Ok(respond::written_json(format.restrict_alerts(json).await))
-}
-
 /// Asks a role something that changes nothing.
-async fn look(shared: &Shared, role: Role, about: &[&str], body: Bytes) -> Result<Reply, Failure> {
-    let request = request(Verb::Get, about, body)?;
+async fn look(shared: &Shared, role: Role, request: RoleRequest) -> Result<Reply, Failure> {
     let answer = ask(shared, shared.backend.ask_role(role, request)).await?;
     Ok(respond::written_json(answer))
 }
@@ -222,7 +209,7 @@ async fn act(
     about: &[&str],
     body: Incoming,
 ) -> Result<Reply, Failure> {
-    let request = request(Verb::Post, about, read_body(shared, body).await?)?;
+    let request = role_request(Verb::Post, about, read_body(shared, body).await?)?;
     let request = caller.admit_role_request(role, request)?;
     let work = |backend: Arc<dyn Backend>| async move { backend.ask_role(role, request).await };
     // It may copy a whole database.
@@ -273,9 +260,9 @@ fn unknown(why: &str) -> Failure {
 }
 
 async fn change(shared: &Arc<Shared>, caller: &Caller, body: Incoming) -> Result<Reply, Failure> {
-    let request = caller.admit_change(read_json(shared, body).await?)?;
+    let request = caller.admit_change(read_json(shared, &SubmitChange, body).await?)?;
     let work = |backend: Arc<dyn Backend>| async move { backend.change(request).await };
-    Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
+    Ok(respond::to(&SubmitChange, &run_change(shared, shared.config.limits.change, work).await?))
 }
 
 async fn keyed_change(
@@ -283,9 +270,9 @@ async fn keyed_change(
     caller: &Caller,
     key: &str,
     is_retry: bool,
-    body: Incoming,
+    request: ChangeRequest,
 ) -> Result<ChangeOutcome, Failure> {
-    let request = caller.admit_change(read_json(shared, body).await?)?;
+    let request = caller.admit_change(request)?;
     let key = segment(key)?;
     let work = |backend: Arc<dyn Backend>| async move {
         backend.keyed_change(request, key, is_retry).await
@@ -294,10 +281,10 @@ async fn keyed_change(
 }
 
 async fn recover(shared: &Arc<Shared>, caller: &Caller, body: Incoming) -> Result<Reply, Failure> {
-    let mut request: RecoverRequest = read_json(shared, body).await?;
+    let mut request = read_json(shared, &RecoverCluster, body).await?;
     request.requested_by = caller.requester(&request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.recover(request).await };
-    Ok(respond::json(&run_change(shared, shared.config.limits.backup, work).await?))
+    Ok(respond::to(&RecoverCluster, &run_change(shared, shared.config.limits.backup, work).await?))
 }
 
 async fn make_fault(
@@ -305,10 +292,10 @@ async fn make_fault(
     caller: &Caller,
     body: Incoming,
 ) -> Result<Reply, Failure> {
-    let mut request: FaultRequest = read_json(shared, body).await?;
+    let mut request = read_json(shared, &InjectFault, body).await?;
     request.requested_by = caller.requester(&request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.make_fault(request).await };
-    Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
+    Ok(respond::to(&InjectFault, &run_change(shared, shared.config.limits.change, work).await?))
 }
 
 async fn create_token(
@@ -316,16 +303,20 @@ async fn create_token(
     caller: &Caller,
     body: Incoming,
 ) -> Result<Reply, Failure> {
-    let mut request: TokenRequest = read_json(shared, body).await?;
+    let mut request = read_json(shared, &CreateToken, body).await?;
     request.requested_by = caller.requester(&request.requested_by);
     let work = |backend: Arc<dyn Backend>| async move { backend.create_token(request).await };
-    Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
+    Ok(respond::to(&CreateToken, &run_change(shared, shared.config.limits.change, work).await?))
 }
 
-async fn revoke_token(shared: &Arc<Shared>, caller: &Caller, id: String) -> Result<Reply, Failure> {
-    let user = caller.requester("");
+async fn revoke_token(
+    shared: &Arc<Shared>,
+    caller: &Caller,
+    it: &RevokeToken,
+) -> Result<Reply, Failure> {
+    let (id, user) = (segment(&it.token)?, caller.requester(""));
     let work = |backend: Arc<dyn Backend>| async move { backend.revoke_token(id, user).await };
-    Ok(respond::json(&run_change(shared, shared.config.limits.change, work).await?))
+    Ok(respond::to(it, &run_change(shared, shared.config.limits.change, work).await?))
 }
 
 async fn put_bundle(shared: &Arc<Shared>, mut body: Incoming) -> Result<Reply, Failure> {
@@ -349,7 +340,7 @@ async fn put_bundle(shared: &Arc<Shared>, mut body: Incoming) -> Result<Reply, F
             .next("nothing was changed; try again"),
         _ => failure,
     })?;
-    Ok(respond::json(&stored))
+    Ok(respond::to(&PutBundle, &stored))
 }
 
 async fn receive_bundle(shared: &Shared, body: &mut Incoming) -> Result<Upload, Failure> {
@@ -386,13 +377,16 @@ async fn logs(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Repl
 fn open_session(shared: &Shared) -> Reply {
     let ticket = shared.with_sessions(|sessions| sessions.issue_ticket(Instant::now()));
     let address = browser_address(shared.tcp);
-    respond::json(&SessionLink {
-        url: format!("http://{address}/ui?ticket={ticket}"),
-        expires_ms: now_ms().saturating_add(millis(session::TICKET_LIFE)),
-    })
+    let expires_ms = now_ms().saturating_add(millis(session::TICKET_LIFE));
+    let url = format!("http://{address}/ui?ticket={ticket}");
+    respond::to(&CreateSession, &SessionLink { url, expires_ms })
 }
 
-async fn read_json<T: DeserializeOwned>(shared: &Shared, body: Incoming) -> Result<T, Failure> {
+async fn read_json<T: DeserializeOwned>(
+    shared: &Shared,
+    _: &impl Endpoint<Request = T>,
+    body: Incoming,
+) -> Result<T, Failure> {
     serde_json::from_slice(&read_body(shared, body).await?)
         .map_err(|error| Failure::new(Code::Usage, "the request is malformed").because(error))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rung_api::LogSearch;
+use rung_api::endpoints::GetTraffic;
 use rung_proto::{Code, Failure};
 use rung_system::now_ms;
 
@@ -42,7 +43,7 @@ pub async fn routes(shared: &Shared, query: &str) -> Result<Reply, Failure> {
         since_ms,
         query.value("sort")?.unwrap_or_default(),
     );
-    Ok(respond::json(&within(shared.config.limits.read, top).await?))
+    Ok(respond::to(&GetTraffic, &within(shared.config.limits.read, top).await?))
 }
 
 pub async fn handle(shared: &Arc<Shared>, caller: &Caller, query: &str) -> Result<Reply, Failure> {

@@ -9,6 +9,7 @@ use std::time::Instant;
 use http::header::{COOKIE, HOST, HeaderValue, SET_COOKIE};
 use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
+use rung_api::endpoints::PREFIX;
 use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure};
 
@@ -51,7 +52,7 @@ pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
     if let Some(file) = dashboard::file(shared.config.dashboard, path, "cookie") {
         return file;
     }
-    let Some(rest) = path.strip_prefix("/api/v1/") else { return respond::not_found(path) };
+    let Some(rest) = path.strip_prefix(PREFIX) else { return respond::not_found(path) };
     if let Some(refusal) = dashboard::refuse_cross_site(headers) {
         return refusal;
     }

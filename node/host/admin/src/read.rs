@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::Method;
+use rung_api::endpoints::{GetOperation, GetStatus, GetTop, Group, ListOperations, ReadApi};
 use rung_proto::{Failure, OperationId};
 
 use crate::client_format::ClientFormat;
@@ -28,8 +29,7 @@ impl Asker {
     }
 }
 
-/// Answers `GET /api/v1/{status,events,operations,operations/N,top}`; nothing for
-/// any other request.
+/// Responds to the endpoints of [`ReadApi`]. Returns `None` for any other request.
 pub async fn answer(
     shared: &Arc<Shared>,
     asker: Asker,
@@ -40,14 +40,13 @@ pub async fn answer(
     if *method != Method::GET && *method != Method::HEAD {
         return None;
     }
-    Some(match path {
-        ["status"] => status(shared, asker, query).await,
-        ["top"] => top(shared, asker, query).await,
-        ["operations"] => operations(shared, asker, query).await,
-        ["operations", id] => operation(shared, asker, id, query).await,
-        ["events"] => events(shared, asker, query).await,
-        ["history"] => crate::history::handle(shared, query).await,
-        _ => return None,
+    Some(match ReadApi::find("GET", path)? {
+        ReadApi::GetStatus(_) => status(shared, asker, query).await,
+        ReadApi::GetTop(_) => top(shared, asker, query).await,
+        ReadApi::ListOperations(_) => operations(shared, asker, query).await,
+        ReadApi::GetOperation(it) => operation(shared, asker, &it, query).await,
+        ReadApi::ListEvents(_) => events(shared, asker, query).await,
+        ReadApi::GetHistory(_) => crate::history::handle(shared, query).await,
     })
 }
 
@@ -58,7 +57,7 @@ async fn status(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Fai
         Asker::Operator(client) => client.restrict_status(&mut status).await,
         Asker::Dashboard => dashboard::redact_status(&mut status),
     }
-    Ok(respond::json(&status))
+    Ok(respond::to(&GetStatus, &status))
 }
 
 async fn top(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
@@ -68,7 +67,7 @@ async fn top(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failur
         Asker::Operator(client) => client.restrict_top(&mut top).await,
         Asker::Dashboard => dashboard::redact_top(&mut top),
     }
-    Ok(respond::json(&top))
+    Ok(respond::to(&GetTop, &top))
 }
 
 async fn operations(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
@@ -77,16 +76,17 @@ async fn operations(shared: &Shared, asker: Asker, query: &str) -> Result<Reply,
     if asker == Asker::Dashboard {
         operations.iter_mut().for_each(dashboard::redact_operation);
     }
-    Ok(respond::json(&operations))
+    Ok(respond::to(&ListOperations, &operations))
 }
 
 async fn operation(
     shared: &Arc<Shared>,
     asker: Asker,
-    id: &str,
+    endpoint: &GetOperation,
     query: &str,
 ) -> Result<Reply, Failure> {
     let query = Query::parse(query, asker.parameters(&["follow"]))?;
+    let id = &endpoint.id;
     let id: OperationId = id.parse().map_err(|_| {
         Failure::new(rung_proto::Code::Usage, format!("{id:?} is not an operation ID"))
     })?;
@@ -98,7 +98,7 @@ async fn operation(
         dashboard::redact_operation(&mut first);
     }
     if !query.flag("follow")? {
-        return Ok(respond::json(&first));
+        return Ok(respond::to(endpoint, &first));
     }
     let (writer, reply) = shared.streams.open()?;
     let backend = Arc::clone(&shared.backend);

@@ -12,6 +12,9 @@ use std::time::Instant;
 use http::header::{AUTHORIZATION, CONNECTION, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
+use rung_api::endpoints::{
+    Endpoint, GetHistory, GetTraffic, Group, Need, OpenTunnel, PREFIX, RemoteApi, Route,
+};
 use rung_api::{Login, Operator, OperatorRole, OperatorToken};
 use rung_proto::{Code, Digest, Failure, InstanceId, OperationId, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -20,10 +23,11 @@ use tokio::sync::watch;
 use self::limiter::{Limiter, MAX_CONNECTIONS_PER_TOKEN, TokenSlot};
 pub(crate) use self::listener::listen;
 use self::redaction::Redactor;
-use crate::access::{Need, Right, Route, find_route};
+use crate::access::Right;
 use crate::backend::Answer;
 use crate::caller::Caller;
 use crate::client_format::ClientFormat;
+use crate::log_search::ROUTES_PARAMETERS;
 use crate::query::Query;
 use crate::respond::{self, Reply};
 use crate::server::{Shared, within};
@@ -150,25 +154,26 @@ impl Remote {
         request: Request<Incoming>,
     ) -> Result<Reply, Failure> {
         let (shared, uri) = (&self.shared, request.uri().clone());
-        let path = uri.path().strip_prefix("/api/v1/").ok_or_else(unlisted)?;
+        let path = uri.path().strip_prefix(PREFIX).ok_or_else(unlisted)?;
         let path: Vec<String> = path.split('/').map(local::segment).collect::<Result<_, _>>()?;
         let path: Vec<&str> = path.iter().map(String::as_str).collect();
-        let (route, subject) = find_route(request.method().as_str(), &path).ok_or_else(unlisted)?;
+        let (route, subject) =
+            Route::find(request.method().as_str(), &path).ok_or_else(unlisted)?;
         self.authorize(&operator, route, subject, uri.query().unwrap_or(""))?;
         if let Some(action) = route.audit {
             let action = action.replace("{}", &printable(subject.unwrap_or_default()));
             let recorded = self.backend.record_access(operator.token_hash, action);
             within(shared.config.limits.read, recorded).await?;
         }
-        match path[..] {
-            ["login"] => {
-                Ok(respond::json(&Login { cluster: self.backend.cluster_name(), operator }))
+        match RemoteApi::find(route.method, &path) {
+            Some(RemoteApi::GetLogin(it)) => {
+                Ok(respond::to(&it, &Login { cluster: self.backend.cluster_name(), operator }))
             }
-            ["tunnels", role, _] => {
+            Some(RemoteApi::OpenTunnel(OpenTunnel { role, .. })) => {
                 let address = role.parse().ok().and_then(|role| self.backend.client_address(role));
                 attach::tunnel(shared, address, request).await
             }
-            _ => {
+            None => {
                 let format = ClientFormat::of(request.headers(), None);
                 let redactor = Redactor::new(&self.backend, &operator, route, subject, uri.query());
                 let reply = local::handle(shared, &Caller::Remote(operator), format, request).await;
@@ -188,25 +193,23 @@ impl Remote {
         query: &str,
     ) -> Result<(), Failure> {
         match route.need {
-            Need::Status => Right::Status.check(operator),
+            Need::AnyRole => Right::Status.check(operator),
             Need::Inspect => Right::Inspect(subject).check(operator),
+            Need::InspectAll => Right::Inspect(None).check(operator),
             Need::Operate => subject.map_or(Right::Admin, Right::Operate).check(operator),
             Need::AnyApp => Right::AnyApp.check(operator),
             Need::Admin => Right::Admin.check(operator),
             Need::Local => Right::Local.check(operator),
-            Need::Logs => {
-                let app = Query::parse(query, local::LOG_PARAMETERS)?.text("app");
+            Need::InspectQuery => {
+                let app = match *route {
+                    GetHistory::ROUTE => crate::history::parse(query)?.app,
+                    GetTraffic::ROUTE => Query::parse(query, ROUTES_PARAMETERS)?.text("app"),
+                    _ => Query::parse(query, local::LOG_PARAMETERS)?.text("app"),
+                };
                 Right::Inspect(app.as_deref()).check(operator)
             }
-            Need::Routes => {
-                let app = Query::parse(query, crate::log_search::ROUTES_PARAMETERS)?.text("app");
-                Right::Inspect(app.as_deref()).check(operator)
-            }
-            Need::History => {
-                Right::Inspect(crate::history::parse(query)?.app.as_deref()).check(operator)
-            }
-            Need::Run if operator.grant.role == OperatorRole::Admin => Ok(()),
-            Need::Run => {
+            Need::OperateRun if operator.grant.role == OperatorRole::Admin => Ok(()),
+            Need::OperateRun => {
                 Right::AnyApp.check(operator)?;
                 let run = subject.and_then(|id| id.parse().ok()).map(InstanceId);
                 // Clients retry on this code: the run may not have reached this node yet.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
+use rung_api::endpoints::Endpoint;
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -89,6 +90,11 @@ pub fn json<T: Serialize>(value: &T) -> Reply {
     whole(StatusCode::OK, "application/json", json_line(value))
 }
 
+/// The response to an endpoint, of the type that it declares.
+pub fn to<E: Endpoint<Response: Serialize>>(_: &E, value: &E::Response) -> Reply {
+    json(value)
+}
+
 /// A value that was written as JSON already.
 pub fn written_json(value: Bytes) -> Reply {
     whole(StatusCode::OK, "application/json", [&value[..], b"\n"].concat())
@@ -123,11 +129,11 @@ pub fn not_found(path: &str) -> Reply {
     )
 }
 
-pub fn method_not_allowed(allowed: &'static str) -> Reply {
+pub fn method_not_allowed(allowed: &str) -> Reply {
     let refusal = Failure::new(Code::Usage, "the method is not allowed for this path")
         .because(format!("allowed methods: {allowed}"));
     let mut response = failure_as(StatusCode::METHOD_NOT_ALLOWED, &refusal);
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    response.headers_mut().extend(allowed.parse::<HeaderValue>().map(|value| (ALLOW, value)));
     response
 }
 

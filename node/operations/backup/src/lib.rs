@@ -162,8 +162,8 @@ impl Subsystem for Backups {
     }
 
     fn request(&self, request: &RoleRequest) -> Option<Answer<'_, Bytes>> {
-        request.path.first().filter(|first| *first == "backup")?;
-        Some(Box::pin(requests::answer(self, request.clone())))
+        let endpoint = request.find(rung_proto::Role::Control)?;
+        Some(Box::pin(requests::answer(self, endpoint, request.clone())))
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {

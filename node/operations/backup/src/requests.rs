@@ -1,13 +1,14 @@
 //! The requests of `ctl backup`.
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::BackupApi;
 use rung_api::{BackupClaim, BackupSetup, BackupStatus};
 use rung_control_plane::decisions::formats;
 use rung_control_plane::plans::no_backups;
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::respond;
 use rung_host::machine::clock::now_ms;
-use rung_proto::{Code, Failure, Role};
+use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 
 use crate::peers::{self, PEER_TIMEOUT, PeerRequest};
@@ -15,17 +16,21 @@ use crate::{Backups, Catalog, restore, status};
 
 const BACKUPS_SINCE: u32 = 10;
 
-pub(crate) async fn answer(backups: &Backups, request: RoleRequest) -> Result<Bytes, Failure> {
-    let (verb, path) = request.parts();
-    match (verb, &path[..]) {
-        (Verb::Get, ["backup"]) => json(&current(backups)),
-        (Verb::Post, ["backup", "claim"]) => json(&claim(backups, request.json()?).await?),
-        (Verb::Post, ["backup", "flush"]) => json(&flush(backups).await?),
-        (Verb::Post, ["backup", "trial"]) => json(&trial(backups).await?),
-        (Verb::Post, ["backup", "restore"]) => {
-            json(&restore::request(backups, request.json()?).await?)
+pub(crate) async fn answer(
+    backups: &Backups,
+    endpoint: BackupApi,
+    request: RoleRequest,
+) -> Result<Bytes, Failure> {
+    match endpoint {
+        BackupApi::GetBackupStatus(it) => respond(&it, &current(backups)),
+        BackupApi::ClaimBackupTarget(it) => {
+            respond(&it, &claim(backups, request.body(&it)?).await?)
         }
-        _ => Err(unknown_request(Role::Control, &request)),
+        BackupApi::FlushBackups(it) => respond(&it, &flush(backups).await?),
+        BackupApi::StartTrialRestore(it) => respond(&it, &trial(backups).await?),
+        BackupApi::RestoreApp(it) => {
+            respond(&it, &restore::request(backups, request.body(&it)?).await?)
+        }
     }
 }
 

@@ -24,33 +24,6 @@ pub struct Volume {
     pub adopted_paths: BTreeMap<String, String>,
 }
 
-/// A directory of the volume in a release that is about to be deployed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum PlannedMount {
-    /// All processes see it at its own path.
-    App(String),
-    /// Since format 20.
-    Service { name: String, is_web: bool, target: String, dir: String },
-}
-
-impl PlannedMount {
-    pub fn dir(&self) -> &str {
-        let (Self::App(dir) | Self::Service { dir, .. }) = self;
-        dir
-    }
-
-    /// Its path for the successor of a service, or of an app that is no project.
-    pub fn target_for(&self, service: Option<&str>) -> Option<&str> {
-        match self {
-            Self::App(dir) => Some(dir),
-            Self::Service { name, is_web, target, .. } => {
-                service.map_or(*is_web, |it| it == name).then_some(target.as_str())
-            }
-        }
-    }
-}
-
 impl Volume {
     /// The cluster format that adds volumes.
     pub const FORMAT: u32 = 16;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rung_api::endpoints::{self as api, Endpoint, Route};
 use rung_api::{
     AppRun, CronJob, Finding, LogMatch, LogRecord, Operation, Operator, OperatorRole, Status, Top,
 };
@@ -16,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::RemoteBackend;
-use crate::access::{Right, Route};
+use crate::access::Right;
 use crate::local::LOG_PARAMETERS;
 use crate::query::Query;
 use crate::respond::{self, BrokenOff, Payload, Reply};
@@ -59,19 +60,17 @@ impl Redactor {
         subject: Option<&str>,
         query: Option<&str>,
     ) -> Option<Self> {
-        let body = match route.path {
-            _ if route.method != "GET" || operator.grant.role == OperatorRole::Admin => {
-                return None;
-            }
-            "status" => Body::Status,
-            "top" => Body::Top,
-            "operations" => Body::Operations,
-            "operations/*" => Body::Operation,
-            "doctor" | "roles/web/unsaved/{}" => Body::Findings,
-            "roles/web/cron" => Body::CronJobs,
-            "roles/web/runs/{}" => Body::Runs,
-            "logs" => Body::LogLine,
-            "logs/search" => Body::LogRecord,
+        let body = match *route {
+            _ if operator.grant.role == OperatorRole::Admin => return None,
+            api::GetStatus::ROUTE => Body::Status,
+            api::GetTop::ROUTE => Body::Top,
+            api::ListOperations::ROUTE => Body::Operations,
+            api::GetOperation::ROUTE => Body::Operation,
+            api::ListFindings::ROUTE | api::CheckUnsavedFiles::ROUTE => Body::Findings,
+            api::ListCronJobs::ROUTE => Body::CronJobs,
+            api::ListRuns::ROUTE => Body::Runs,
+            api::ReadLogs::ROUTE => Body::LogLine,
+            api::SearchLogs::ROUTE => Body::LogRecord,
             _ => return None,
         };
         let in_query = || Query::parse(query?, LOG_PARAMETERS).ok()?.text("app");

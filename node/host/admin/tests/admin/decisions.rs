@@ -65,6 +65,8 @@ fn summary(response: &Answered) -> String {
     };
     // What reaches a role is part of the result.
     let detail = detail.replace("the fake does not support RoleRequest ", "to the role: ");
+    // The name of an upload is random.
+    let detail = detail.split(r#", body: b"{\"path"#).next().unwrap();
     let summary = format!("{}{} {detail}", response.status, allow.unwrap_or_default());
     summary.trim_end().to_owned()
 }

@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use rung_admin::{Answer, Duplex, RoleRequest};
+use rung_api::endpoints::{Endpoint, Group};
 use rung_api::{Finding, LogSearch, Status};
 use rung_budget::Usage;
 use rung_control_plane::{State, View};
@@ -55,7 +56,7 @@ pub trait NodeRole: Send + Sync + 'static {
         std::future::ready(true).boxed()
     }
 
-    /// What `ctl` asks of the role; see [`RoleRequest`]. The answer is JSON, see [`json`].
+    /// What `ctl` asks of the role; see [`endpoint`] and [`respond`].
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         let failure = unknown_request(self.role(), &request);
         std::future::ready(Err(failure)).boxed()
@@ -141,7 +142,26 @@ pub enum Tenure {
     Shutdown,
 }
 
-/// An answer to [`NodeRole::request`].
+/// The endpoint of a request to a role.
+///
+/// # Errors
+/// [`Code::NotFound`] if the group has no such endpoint.
+pub fn endpoint<G: Group>(role: Role, request: &RoleRequest) -> Result<G, Failure> {
+    request.find(role).ok_or_else(|| unknown_request(role, request))
+}
+
+/// The response to an endpoint, of the type that it declares.
+///
+/// # Errors
+/// As [`json`].
+pub fn respond<E: Endpoint<Response: Serialize>>(
+    _: &E,
+    value: &E::Response,
+) -> Result<Bytes, Failure> {
+    json(value)
+}
+
+/// A value as JSON.
 ///
 /// # Errors
 /// When the value cannot be written as JSON, which is a fault of the program.

@@ -57,8 +57,8 @@ impl Subsystem for Alerting {
     }
 
     fn request(&self, request: &RoleRequest) -> Option<Answer<'_, Bytes>> {
-        request.path.first().filter(|first| *first == "alerts")?;
-        Some(Box::pin(requests::answer(self, request.clone())))
+        let endpoint = request.find(rung_proto::Role::Control)?;
+        Some(Box::pin(requests::answer(self, endpoint)))
     }
 
     fn findings(&self, state: &State, view: &View) -> Vec<Finding> {

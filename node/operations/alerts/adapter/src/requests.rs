@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_admin::{RoleRequest, Verb};
 use rung_alerts::{Notification, SendError, has_quorum, send};
 use rung_api::ReceiverTest;
+use rung_api::endpoints::AlertApi;
 use rung_control_plane::State;
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::respond;
 use rung_host::machine::clock::now_ms;
-use rung_proto::{Code, Failure, Role};
+use rung_proto::{Code, Failure};
 use tokio::time::timeout;
 
 use crate::Alerting;
@@ -19,15 +19,13 @@ use crate::delivery::record_failure;
 /// Shorter than the deadline of an admin request.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
-pub(crate) async fn answer(alerting: &Alerting, request: RoleRequest) -> Result<Bytes, Failure> {
-    let (verb, path) = request.parts();
-    match (verb, &path[..]) {
-        (Verb::Get, ["alerts"]) => {
-            json(&rung_alerts::list(&alerting.host.control.state(), now_ms()))
+pub(crate) async fn answer(alerting: &Alerting, endpoint: AlertApi) -> Result<Bytes, Failure> {
+    match endpoint {
+        AlertApi::ListAlerts(it) => {
+            respond(&it, &rung_alerts::list(&alerting.host.control.state(), now_ms()))
         }
-        (Verb::Post, ["alerts", "test"]) => json(&test(alerting, None).await?),
-        (Verb::Post, ["alerts", "test", name]) => json(&test(alerting, Some(name)).await?),
-        _ => Err(unknown_request(Role::Control, &request)),
+        AlertApi::TestReceivers(it) => respond(&it, &test(alerting, None).await?),
+        AlertApi::TestReceiver(it) => respond(&it, &test(alerting, Some(&it.receiver)).await?),
     }
 }
 

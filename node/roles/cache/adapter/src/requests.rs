@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::CacheApi;
 use rung_api::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,
 };
 use rung_cache_server::{Answer, Server, TopKey, slot};
 use rung_control_plane::{State, View};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond};
 use rung_proto::{Code, Failure, Role};
 
 use crate::{CacheRole, members};
@@ -25,38 +26,34 @@ const LOOK: Duration = Duration::from_secs(3);
 /// # Errors
 /// When it cannot be answered here, or is none.
 pub async fn answer(role: &CacheRole, request: RoleRequest) -> Result<Bytes, Failure> {
-    match request.parts() {
-        (Verb::Get, path) => match path[..] {
-            [] => json(&overview(&role.host.control.state(), &role.host.view())),
-            ["urls", app] => json(&url_of(role, app).await?),
-            ["keys", app, key] => {
-                let value = match ask(role, app, &[b"GET", key.as_bytes()]).await? {
-                    Answer::Text(text) => Some(String::from_utf8_lossy(&text).into_owned()),
-                    Answer::Nothing | Answer::Number(_) => None,
-                };
-                json(&CacheValue { value })
+    match endpoint(Role::Cache, &request)? {
+        CacheApi::ListCaches(it) => {
+            respond(&it, &overview(&role.host.control.state(), &role.host.view()))
+        }
+        CacheApi::GetCacheUrl(it) => respond(&it, &url_of(role, &it.app).await?),
+        CacheApi::GetCacheTop(it) => respond(&it, &top(role, &it.app).await?),
+        CacheApi::LocateCacheKey(it) => respond(&it, &place(role, &it.app, &it.key)?),
+        CacheApi::GetCacheKey(it) => {
+            let value = match ask(role, &it.app, &[b"GET", it.key.as_bytes()]).await? {
+                Answer::Text(text) => Some(String::from_utf8_lossy(&text).into_owned()),
+                Answer::Nothing | Answer::Number(_) => None,
+            };
+            respond(&it, &CacheValue { value })
+        }
+        CacheApi::SetCacheKey(it) => {
+            let CacheEntry { value, ttl_ms } = request.body(&it)?;
+            let ttl = ttl_ms.map(|ttl| ttl.to_string());
+            let mut words = vec![b"SET", it.key.as_bytes(), value.as_bytes()];
+            if let Some(ttl) = &ttl {
+                words.extend([b"PX", ttl.as_bytes()]);
             }
-            ["places", app, key] => json(&place(role, app, key)?),
-            ["top", app] => json(&top(role, app).await?),
-            _ => Err(unknown_request(Role::Cache, &request)),
-        },
-        (Verb::Post, path) => match path[..] {
-            ["keys", app, key] => {
-                let CacheEntry { value, ttl_ms } = request.json()?;
-                let ttl = ttl_ms.map(|ttl| ttl.to_string());
-                let mut words = vec![b"SET", key.as_bytes(), value.as_bytes()];
-                if let Some(ttl) = &ttl {
-                    words.extend([b"PX", ttl.as_bytes()]);
-                }
-                ask(role, app, &words).await?;
-                json(&())
-            }
-            ["flush", app] => {
-                ask(role, app, &[b"FLUSHALL"]).await?;
-                json(&())
-            }
-            _ => Err(unknown_request(Role::Cache, &request)),
-        },
+            ask(role, &it.app, &words).await?;
+            respond(&it, &())
+        }
+        CacheApi::FlushCache(it) => {
+            ask(role, &it.app, &[b"FLUSHALL"]).await?;
+            respond(&it, &())
+        }
     }
 }
 

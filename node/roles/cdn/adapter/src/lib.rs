@@ -14,11 +14,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rung_admin::{Answer, RoleRequest, Verb};
+use rung_admin::{Answer, RoleRequest};
+use rung_api::endpoints::CdnApi;
 use rung_api::{CdnOrder, CdnWanted, Finding};
 use rung_cdn::{Cache, CacheConfig};
 use rung_control_plane::{State, View};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond, unknown_request};
 use rung_host::machine::limits::Usage;
 use rung_host::{Host, NodeRole};
 use rung_proto::{Failure, Incarnation, NodeId, Role};
@@ -114,17 +115,10 @@ impl NodeRole for CdnRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(async move {
-            let (Verb::Get, path) = request.parts() else {
-                return Err(unknown_request(Role::Cdn, &request));
-            };
-            let order = match path.first() {
-                Some(&"top") => CdnOrder::Top,
-                Some(&"cold") => CdnOrder::Cold,
-                _ => return Err(unknown_request(Role::Cdn, &request)),
-            };
-            let most = path.get(1).and_then(|most| most.parse().ok());
-            let Some(most) = most else { return Err(unknown_request(Role::Cdn, &request)) };
-            json(&stored::everywhere(self, CdnWanted { order, most }).await)
+            let CdnApi::ListCdnAssets(it) = endpoint(Role::Cdn, &request)?;
+            let order = if it.order == "top" { CdnOrder::Top } else { CdnOrder::Cold };
+            let most = it.count.parse().map_err(|_| unknown_request(Role::Cdn, &request))?;
+            respond(&it, &stored::everywhere(self, CdnWanted { order, most }).await)
         })
     }
 

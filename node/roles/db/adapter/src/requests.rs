@@ -4,19 +4,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
-use rung_api::{
-    ArchiveRequest, ArchiveRestore, BackupRequest, MoveRequest, ScrubRequested, TailRequest,
-};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::DbApi;
+use rung_api::{ArchiveRestore, BackupRequest, RestoreReport};
 use rung_control_plane::queries::databases::postgres;
 use rung_control_plane::queries::passwords::current_login_name;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond, unknown_request};
 use rung_postgres_replicas::{archives, citus, import, migrate, roles, settings};
 use rung_proto::{Code, Failure, Role};
 use rung_storage::tails;
+use tokio::time::timeout;
 
-use crate::{DbRole, app_metrics, dumps, move_check, shards, top, url};
+use crate::{DbRole, app_metrics, dumps, move_check, shards, terminate, top, url};
 
 const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -28,120 +28,127 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
     let (storage, replicas) = (&role.storage, &role.postgres);
     refuse_servers(role, &request)?;
     let state = role.host.control.state();
-    if let [name, "shards", ..] = request.parts().1[..]
-        && let Some(database) = state.database(name).filter(|it| it.kind == StoreKind::Postgres)
-    {
-        if let (Verb::Post, [_, _, "rehearse"]) = (request.parts().0, &request.parts().1[..]) {
-            return json(&Box::pin(citus::rehearse(replicas, database, request.json()?)).await?);
+    let postgres = |name: &str| state.database(name).filter(|it| it.kind == StoreKind::Postgres);
+    match endpoint(Role::Db, &request)? {
+        DbApi::GetDatabaseTop(it) => respond(&it, &top::everywhere(role).await),
+        DbApi::ReadArchive(it) => {
+            let dir = absolute(request.body(&it)?.dir)?;
+            match archives::content(&dir).await {
+                Some(content) => respond(&it, &content?),
+                None => respond(&it, &rung_storage::archive_content(dir).await?),
+            }
         }
-        let query = Box::pin(postgres_shards(role, database, &request));
-        return tokio::time::timeout(SHARD_QUERY_TIMEOUT, query).await.map_err(|_| {
-            Failure::new(Code::Unreachable, format!("{name} did not respond"))
-                .next("see `ctl doctor`")
-        })?;
-    }
-    match request.parts() {
-        (Verb::Get, path) => match path[..] {
-            [] => json(&top::everywhere(role).await),
-            ["archives"] => {
-                let dir = absolute(request.json::<ArchiveRequest>()?.dir)?;
-                match archives::content(&dir).await {
-                    Some(content) => json(&content?),
-                    None => json(&rung_storage::archive_content(dir).await?),
+        DbApi::GetDatabaseUrl(it) => {
+            respond(&it, &database_url(role, &it.database, &it.database).await?)
+        }
+        DbApi::GetLoginUrl(it) => respond(&it, &database_url(role, &it.database, &it.login).await?),
+        DbApi::ListDatabaseRoles(it) => {
+            respond(&it, &Box::pin(roles::list(replicas, &it.database)).await?)
+        }
+        DbApi::ListDatabaseSettings(it) => {
+            respond(&it, &Box::pin(settings::list(replicas, &it.database)).await?)
+        }
+        DbApi::ListAppMetrics(it) => respond(&it, &app_metrics::now(role, &it.database).await),
+        DbApi::TerminateSession(it) => {
+            respond(&it, &Box::pin(terminate::run(role, &it.database, request.body(&it)?)).await?)
+        }
+        DbApi::BackUpDatabase(it) => {
+            let path = request.body(&it)?.path.map(absolute).transpose()?;
+            respond(&it, &Box::pin(dumps::back_up(role, &it.database, path)).await?)
+        }
+        DbApi::RestoreDatabase(it) => {
+            respond(&it, &restore(role, &it.database, request.body(&it)?, false).await?)
+        }
+        DbApi::RestoreWithRoles(it) => {
+            respond(&it, &restore(role, &it.database, request.body(&it)?, true).await?)
+        }
+        DbApi::RestoreArchive(it) => {
+            let ArchiveRestore { dir, at } = request.body(&it)?;
+            let (name, dir) = (&it.database, absolute(dir)?);
+            match is_server(role, name) {
+                true => respond(&it, &Box::pin(archives::restore(replicas, name, dir, at)).await?),
+                false => {
+                    respond(&it, &rung_storage::restore_archive(storage, name, dir, at).await?)
                 }
             }
-            [database, "shards"] => json(&Box::pin(shards::list(role, database)).await?),
-            [database, "shards", "advice"] => {
-                json(&Box::pin(shards::advise(role, database)).await?)
-            }
-            [database, "shards", "hot"] => json(&Box::pin(shards::hot(role, database)).await?),
-            [database, "url"] => json(&database_url(role, database, database).await?),
-            [database, "url", login] => json(&database_url(role, database, login).await?),
-            [database, "roles"] => json(&Box::pin(roles::list(replicas, database)).await?),
-            [database, "settings"] => json(&Box::pin(settings::list(replicas, database)).await?),
-            [database, "move"] => json(&Box::pin(move_check::findings(role, database)).await?),
-            [database, "import"] => json(&import::status(replicas, database).await?),
-            [database, "metrics"] => json(&app_metrics::now(role, database).await),
-            [database, "tails"] => json(&tails::of_database(storage, database).await?),
-            [database, "tails", file] => json(&tails::show(storage, database, file).await?),
-            _ => Err(unknown_request(Role::Db, &request)),
+        }
+        DbApi::ScrubDatabase(it) => respond(
+            &it,
+            &rung_storage::start_scrub(storage, &it.database, request.body(&it)?).await?,
+        ),
+        DbApi::CheckMove(it) => {
+            respond(&it, &Box::pin(move_check::findings(role, &it.database)).await?)
+        }
+        DbApi::MoveDatabase(it) => {
+            let to = request.body(&it)?.to;
+            respond(&it, &Box::pin(migrate::to_postgres(replicas, &it.database, &to)).await?)
+        }
+        DbApi::GetImport(it) => respond(&it, &import::status(replicas, &it.database).await?),
+        DbApi::SubmitImport(it) => {
+            respond(&it, &import::submit(replicas, &it.database, request.body(&it)?).await?)
+        }
+        DbApi::PlanImport(it) => {
+            respond(&it, &import::plan(replicas, &it.database, request.body(&it)?).await?)
+        }
+        DbApi::ListTails(it) => respond(&it, &tails::of_database(storage, &it.database).await?),
+        DbApi::GetTail(it) => respond(&it, &tails::show(storage, &it.database, &it.file).await?),
+        DbApi::ReplayTail(it) => respond(
+            &it,
+            &tails::replay_here(storage, &it.database, &request.body(&it)?.file).await?,
+        ),
+        DbApi::ListShards(it) => match postgres(&it.database) {
+            Some(db) => respond(&it, &bounded(db, citus::list(replicas, db)).await?),
+            None => respond(&it, &Box::pin(shards::list(role, &it.database)).await?),
         },
-        (Verb::Post, path) => match path[..] {
-            [database, "shards", "tables"] => {
-                json(&Box::pin(shards::spread(role, database, request.json()?)).await?)
-            }
-            [database, "shards", "locate"] => {
-                json(&Box::pin(shards::locate(role, database, request.json()?)).await?)
-            }
-            [database, "backup"] => {
-                let path = request.json::<BackupRequest>()?.path.map(absolute).transpose()?;
-                json(&Box::pin(dumps::back_up(role, database, path)).await?)
-            }
-            [database, "restore" | "restore-with-roles"] => {
-                let keep_roles = !path.ends_with(&["restore"]);
-                let path = request.json::<BackupRequest>()?.path;
-                let path =
-                    path.ok_or_else(|| Failure::new(Code::Usage, "the backup path is missing"))?;
-                json(&Box::pin(dumps::restore(role, database, absolute(path)?, keep_roles)).await?)
-            }
-            [database, "move"] => {
-                let to = request.json::<MoveRequest>()?.to;
-                json(&Box::pin(migrate::to_postgres(replicas, database, &to)).await?)
-            }
-            [database, "restore-archive"] => {
-                let ArchiveRestore { dir, at } = request.json()?;
-                let dir = absolute(dir)?;
-                match is_server(role, database) {
-                    true => json(&Box::pin(archives::restore(replicas, database, dir, at)).await?),
-                    false => {
-                        json(&rung_storage::restore_archive(storage, database, dir, at).await?)
-                    }
-                }
-            }
-            [database, "terminate"] => {
-                json(&Box::pin(crate::terminate::run(role, database, request.json()?)).await?)
-            }
-            [database, "import"] => {
-                json(&import::submit(replicas, database, request.json()?).await?)
-            }
-            [database, "import", "plan"] => {
-                json(&import::plan(replicas, database, request.json()?).await?)
-            }
-            [database, "scrub"] => {
-                let wanted = request.json::<ScrubRequested>()?;
-                json(&rung_storage::start_scrub(storage, database, wanted).await?)
-            }
-            [database, "tails", "replay"] => {
-                let file = request.json::<TailRequest>()?.file;
-                json(&tails::replay_here(storage, database, &file).await?)
-            }
-            _ => Err(unknown_request(Role::Db, &request)),
+        DbApi::GetShardAdvice(it) => match postgres(&it.database) {
+            Some(db) => respond(&it, &bounded(db, citus::advise(replicas, db)).await?),
+            None => respond(&it, &Box::pin(shards::advise(role, &it.database)).await?),
         },
+        DbApi::ListHotShardKeys(it) => match postgres(&it.database) {
+            Some(db) => respond(&it, &bounded(db, citus::hot(replicas, db)).await?),
+            None => respond(&it, &Box::pin(shards::hot(role, &it.database)).await?),
+        },
+        DbApi::LocateShardKey(it) => match (postgres(&it.database), request.body(&it)?) {
+            (Some(db), key) => respond(&it, &bounded(db, citus::locate(replicas, db, key)).await?),
+            (None, key) => respond(&it, &Box::pin(shards::locate(role, &it.database, key)).await?),
+        },
+        DbApi::SetShardKey(it) if postgres(&it.database).is_some() => {
+            let what = "on PostgreSQL, distributing a table is an operation";
+            Err(Failure::new(Code::Precondition, what)
+                .next("upgrade ctl, then run the command again"))
+        }
+        DbApi::SetShardKey(it) => {
+            respond(&it, &Box::pin(shards::spread(role, &it.database, request.body(&it)?)).await?)
+        }
+        DbApi::RehearseSharding(it) => {
+            let db = postgres(&it.database).ok_or_else(|| unknown_request(Role::Db, &request))?;
+            respond(&it, &Box::pin(citus::rehearse(replicas, db, request.body(&it)?)).await?)
+        }
     }
 }
 
-async fn postgres_shards(
-    role: &DbRole,
+/// Limits the duration of a query about the shards of a PostgreSQL database.
+fn bounded<T>(
     database: &DatabaseRecord,
-    request: &RoleRequest,
-) -> Result<Bytes, Failure> {
-    let (replicas, (verb, path)) = (&role.postgres, request.parts());
-    match (verb, &path[..]) {
-        (Verb::Get, [_, "shards"]) => json(&citus::list(replicas, database).await?),
-        (Verb::Get, [_, "shards", "advice"]) => {
-            json(&Box::pin(citus::advise(replicas, database)).await?)
-        }
-        (Verb::Get, [_, "shards", "hot"]) => json(&citus::hot(replicas, database).await?),
-        (Verb::Post, [_, "shards", "locate"]) => {
-            json(&citus::locate(replicas, database, request.json()?).await?)
-        }
-        (Verb::Post, [_, "shards", "tables"]) => Err(Failure::new(
-            Code::Precondition,
-            "on PostgreSQL, distributing a table is an operation",
-        )
-        .next("upgrade ctl, then run the command again")),
-        _ => Err(unknown_request(Role::Db, request)),
+    query: impl Future<Output = Result<T, Failure>>,
+) -> impl Future<Output = Result<T, Failure>> {
+    // Boxed before the future of the caller holds it.
+    let query = timeout(SHARD_QUERY_TIMEOUT, Box::pin(query));
+    async move {
+        let what = format!("{} did not respond", database.name);
+        query.await.map_err(|_| Failure::new(Code::Unreachable, what).next("see `ctl doctor`"))?
     }
+}
+
+async fn restore(
+    role: &DbRole,
+    database: &str,
+    request: BackupRequest,
+    keep_roles: bool,
+) -> Result<RestoreReport, Failure> {
+    let missing = || Failure::new(Code::Usage, "the backup path is missing");
+    let path = absolute(request.path.ok_or_else(missing)?)?;
+    Box::pin(dumps::restore(role, database, path, keep_roles)).await
 }
 
 /// What is made for copies of the embedded engine does nothing for servers of PostgreSQL,

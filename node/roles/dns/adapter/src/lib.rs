@@ -18,11 +18,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rung_admin::{Answer, RoleRequest, Verb};
+use rung_admin::{Answer, RoleRequest};
 use rung_api::Finding;
 use rung_control_plane::{State, View};
 use rung_dns::{DnsConfig, DnsServer};
-use rung_host::handle::role::json;
 use rung_host::{Host, NodeRole, Port, PortSpec};
 use rung_proto::Role;
 use rung_runtime::ChildSpec;
@@ -72,21 +71,7 @@ impl NodeRole for DnsRole {
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
-        Box::pin(async move {
-            let (verb, path) = request.parts();
-            match (verb, &path[..]) {
-                (Verb::Get, ["addresses", name]) => json(&lookup::ask(&self.host, name).await?),
-                (Verb::Get, ["check", name]) => json(&checks::of_domain(&self.host, name)?),
-                (Verb::Get, ["ds", name, resolver @ ..]) if resolver.len() < 2 => {
-                    json(&checks::ds_record(&self.host, name, resolver.first().copied()).await?)
-                }
-                (Verb::Get, ["provider", name]) => json(&provider::records(&self.host, name)?),
-                (Verb::Get, ["published", name, resolver @ ..]) if resolver.len() < 2 => {
-                    json(&provider::findings(&self.host, name, resolver.first().copied()).await?)
-                }
-                _ => requests::answer(&self.host.control.state(), &request),
-            }
-        })
+        Box::pin(requests::answer(&self.host, request))
     }
 
     fn metrics(&self, out: &mut String) {

@@ -1,30 +1,47 @@
 //! What `ctl dns` asks: which domains there are, and what a zone file or a record says.
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::DnsApi;
 use rung_api::{DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::hosts;
 use rung_dns::{Existing, diff, read_record, readable, write_zone_file};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::Host;
+use rung_host::handle::role::{endpoint, respond};
 use rung_proto::{Code, Failure, Role};
 
-use crate::zones;
+use crate::{checks, lookup, provider, zones};
 
 /// # Errors
 /// When it cannot be read, or is no request.
-pub fn answer(state: &State, request: &RoleRequest) -> Result<Bytes, Failure> {
-    let (verb, path) = request.parts();
-    match (verb, &path[..]) {
-        (Verb::Get, []) => json(&list(state)),
-        (Verb::Get, ["near"]) => json(&state.near),
-        (Verb::Get, ["geo"]) => json(&state.geo),
-        (Verb::Get, ["secondaries"]) => {
-            json(&Vec::from_iter(state.transfers.secondaries.values().map(|it| &it.secondary)))
+pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure> {
+    let state = host.control.state();
+    match endpoint(Role::Dns, &request)? {
+        DnsApi::ListZones(it) => respond(&it, &list(&state)),
+        DnsApi::GetNearNetworks(it) => respond(&it, &state.near),
+        DnsApi::GetGeoRouting(it) => respond(&it, &state.geo),
+        DnsApi::ListSecondaries(it) => {
+            let records = state.transfers.secondaries.values();
+            respond(&it, &records.map(|record| record.secondary.clone()).collect())
         }
-        (Verb::Get, ["files", domain]) => json(&file(state, domain)?),
-        (Verb::Post, ["read"]) => json(&read(state, request.json()?)?),
-        _ => Err(unknown_request(Role::Dns, request)),
+        DnsApi::ResolveHost(it) => respond(&it, &lookup::ask(host, &it.host).await?),
+        DnsApi::GetZoneFile(it) => respond(&it, &file(&state, &it.domain)?),
+        DnsApi::CheckZone(it) => respond(&it, &checks::of_domain(host, &it.domain)?),
+        DnsApi::ListProviderRecords(it) => respond(&it, &provider::records(host, &it.domain)?),
+        DnsApi::CheckPublished(it) => {
+            respond(&it, &provider::findings(host, &it.domain, None).await?)
+        }
+        DnsApi::CheckPublishedAt(it) => {
+            respond(&it, &provider::findings(host, &it.domain, Some(&it.resolver)).await?)
+        }
+        DnsApi::CheckDsRecord(it) => {
+            respond(&it, &checks::ds_record(host, &it.domain, None).await?)
+        }
+        DnsApi::CheckDsRecordAt(it) => {
+            respond(&it, &checks::ds_record(host, &it.domain, Some(&it.resolver)).await?)
+        }
+        DnsApi::ReadDnsText(it) => respond(&it, &read(&state, request.body(&it)?)?),
     }
 }
 

@@ -1,23 +1,24 @@
 //! The requests of `ctl files`.
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::FilesApi;
 use rung_api::soft::BucketStatus;
 use rung_api::{BucketAccess, BucketInfo};
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond};
 use rung_proto::{Code, Failure, Role};
 
 use crate::FilesRole;
 use crate::variables::{REGION, public_endpoint};
 
 pub async fn answer(role: &FilesRole, request: RoleRequest) -> Result<Bytes, Failure> {
-    let (verb, path) = request.parts();
-    match (verb, &path[..]) {
-        (Verb::Get, []) => json(&list(&role.host.control.state(), &role.host.view())),
-        (Verb::Get, [app, "access"]) => json(&access(role, app).await?),
-        _ => Err(unknown_request(Role::Files, &request)),
+    match endpoint(Role::Files, &request)? {
+        FilesApi::ListBuckets(it) => {
+            respond(&it, &list(&role.host.control.state(), &role.host.view()))
+        }
+        FilesApi::GetBucketAccess(it) => respond(&it, &access(role, &it.app).await?),
     }
 }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::LbApi;
 use rung_api::{
     CertificateFiles, CertificateSource, Certificates, DomainCertificate, Finding,
     IssuedCertificate, Severity,
@@ -12,7 +13,7 @@ use rung_certificate::{CertificateError, KeyedChain};
 use rung_control_plane::State;
 use rung_control_plane::decisions::certificates::{ManagedNames, shown};
 use rung_host::Host;
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond};
 use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, Role};
 
@@ -24,28 +25,27 @@ const DAY_MS: u64 = 86_400_000;
 const SOON_MS: u64 = 14 * DAY_MS;
 
 pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure> {
-    let (verb, path) = request.parts();
-    match (verb, &path[..]) {
-        (Verb::Get, ["certificates"]) => {
+    match endpoint(Role::Lb, &request)? {
+        LbApi::ListCertificates(it) => {
             let (own, state) = (own_files(&host.data).await, host.control.state());
             let mut domains = domains(&state);
             domains.iter_mut().for_each(|domain| apply_own_file(domain, &own, &state));
-            json(&Certificates { authority: state.authority.clone(), domains })
+            respond(&it, &Certificates { authority: state.authority.clone(), domains })
         }
-        (Verb::Get, ["visits", to, name, path]) => json(&visit(host, to, name, path).await?),
-        (Verb::Post, ["certificates", "read"]) => {
-            let files: CertificateFiles = request.json()?;
+        LbApi::VisitApp(it) => respond(&it, &visit(host, &it.address, &it.host, &it.path).await?),
+        LbApi::ReadCertificate(it) => {
+            let files = request.body(&it)?;
             let state = host.control.state();
             let read = tokio::task::spawn_blocking(move || read(&files, &state)).await;
             let read = read.map_err(|error| {
                 Failure::new(Code::Internal, "cannot read the certificate").because(error)
             })?;
-            json(&read.map_err(|error| {
+            let certificate = read.map_err(|error| {
                 let failure = Failure::new(Code::Usage, "the certificate cannot be used");
                 failure.because(&error).next(error.remedy())
-            })?)
+            })?;
+            respond(&it, &certificate)
         }
-        _ => Err(unknown_request(Role::Lb, &request)),
     }
 }
 

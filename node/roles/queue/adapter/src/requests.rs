@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
 use rung_amqp::Server;
+use rung_api::endpoints::QueueApi;
 use rung_api::soft::QueueStatus;
 use rung_api::{
-    Death, JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
-    ReplayRequest, WaitingJob, WaitingJobs,
+    Death, JobsRemoved, JobsReplayed, Queue, QueueDetail, QueueList, QueueUrl, ReplayRequest,
+    WaitingJob, WaitingJobs,
 };
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond};
 use rung_proto::{Code, Failure, Role};
 use rung_queue::last_death;
 use rung_queue::link::{Answer, Question, Waiting};
@@ -30,30 +31,23 @@ pub async fn answer(role: &QueueRole, request: RoleRequest) -> Result<Bytes, Fai
     if let ["queues", app, queue, _, ..] = request.parts().1[..] {
         refuse_backlog(role, app, queue)?;
     }
-    match request.parts() {
-        (Verb::Get, path) => match path[..] {
-            [] => json(&list(role)),
-            ["urls", app] => json(&url_of(role, app).await?),
-            ["queues", app, queue] => json(&detail(role, app, queue)?),
-            ["queues", app, queue, "jobs", most] => json(&peek(role, app, queue, most).await?),
-            _ => Err(unknown_request(Role::Queue, &request)),
-        },
-        (Verb::Post, path) => match path[..] {
-            ["queues", app, queue, "purge"] => {
-                let question = Question::PurgeQueue { name: queue.to_owned() };
-                json(&remove(role, app, question).await?)
-            }
-            ["queues", app, queue, "delete"] => {
-                let QueueDeletion { if_empty } = request.json()?;
-                let name = queue.to_owned();
-                let question = Question::DeleteQueue { name, if_unused: false, if_empty };
-                json(&remove(role, app, question).await?)
-            }
-            ["queues", app, queue, "replay"] => {
-                json(&replay(role, app, queue, request.json()?).await?)
-            }
-            _ => Err(unknown_request(Role::Queue, &request)),
-        },
+    match endpoint(Role::Queue, &request)? {
+        QueueApi::ListQueues(it) => respond(&it, &list(role)),
+        QueueApi::GetQueueUrl(it) => respond(&it, &url_of(role, &it.app).await?),
+        QueueApi::GetQueue(it) => respond(&it, &detail(role, &it.app, &it.queue)?),
+        QueueApi::ListJobs(it) => respond(&it, &peek(role, &it.app, &it.queue, &it.count).await?),
+        QueueApi::PurgeQueue(it) => {
+            let question = Question::PurgeQueue { name: it.queue.clone() };
+            respond(&it, &remove(role, &it.app, question).await?)
+        }
+        QueueApi::DeleteQueue(it) => {
+            let (name, if_empty) = (it.queue.clone(), request.body(&it)?.if_empty);
+            let question = Question::DeleteQueue { name, if_unused: false, if_empty };
+            respond(&it, &remove(role, &it.app, question).await?)
+        }
+        QueueApi::ReplayJobs(it) => {
+            respond(&it, &replay(role, &it.app, &it.queue, request.body(&it)?).await?)
+        }
     }
 }
 

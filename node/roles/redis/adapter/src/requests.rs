@@ -3,23 +3,24 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use rung_admin::{RoleRequest, Verb};
+use rung_admin::RoleRequest;
+use rung_api::endpoints::RedisApi;
 use rung_api::soft::RedisStatus;
 use rung_api::{RedisInfo, RedisUrl};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond};
 use rung_proto::{Code, Failure, Role};
 
 use crate::RedisRole;
 use crate::loading::Reports;
 
 pub async fn answer(role: &RedisRole, request: RoleRequest) -> Result<Bytes, Failure> {
-    let (verb, path) = request.parts();
-    match (verb, &path[..]) {
-        (Verb::Get, []) => json(&list(&role.host.control.state(), &role.host.view())),
-        (Verb::Get, [app, "url"]) => json(&url_of(role, app).await?),
-        _ => Err(unknown_request(Role::Redis, &request)),
+    match endpoint(Role::Redis, &request)? {
+        RedisApi::ListRedis(it) => {
+            respond(&it, &list(&role.host.control.state(), &role.host.view()))
+        }
+        RedisApi::GetRedisUrl(it) => respond(&it, &url_of(role, &it.app).await?),
     }
 }
 

@@ -27,14 +27,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
-use rung_admin::{Answer, Duplex, RoleRequest, Verb};
+use rung_admin::{Answer, Duplex, RoleRequest};
+use rung_api::endpoints::WebApi;
 use rung_api::soft::NodeSoftState;
 use rung_api::{Finding, LogSearch, Status};
+use rung_control_plane::queries::lifecycle;
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::{STREAM_HTTP, STREAM_RUN};
 use rung_host::handle::offers::SharedDirectory;
 use rung_host::handle::role::{
-    AppLine, AppLog, LogFiles, LogFormat, OutputLine, endless, json, unknown_request,
+    AppLine, AppLog, LogFiles, LogFormat, OutputLine, endless, endpoint, respond,
 };
 use rung_host::machine::clock::now_ms;
 use rung_host::{Host, NodeRole};
@@ -126,48 +128,34 @@ impl NodeRole for WebRole {
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
-        let ((verb, path), state) = (request.parts(), self.host.control.state());
-        let response = match (verb, &path[..]) {
-            (Verb::Get, ["cron"]) => json(&cron::jobs(&state)),
-            (Verb::Get, ["stores"]) => {
-                json(&rung_control_plane::queries::lifecycle::stores(&state, &self.host.view()))
+        Box::pin(async move {
+            let (host, state) = (&self.host, self.host.control.state());
+            match endpoint(self.role(), &request)? {
+                WebApi::ListCronJobs(it) => respond(&it, &cron::jobs(&state)),
+                WebApi::ListStores(it) => respond(&it, &lifecycle::stores(&state, &host.view())),
+                WebApi::ListReleases(it) => respond(&it, &releases::releases(&state, &it.app)?),
+                WebApi::GetReleaseHistory(it) => respond(&it, &releases::history(&state, &it.app)?),
+                WebApi::ListRuns(it) => respond(&it, &releases::runs(&state, &it.app)?),
+                WebApi::GetContainerDefault(it) => {
+                    respond(&it, &images::container_default(&state, &it.app))
+                }
+                WebApi::ReuseLayers(it) => {
+                    respond(&it, &images::reuse(host, &state, &it.app, request.body(&it)?).await)
+                }
+                WebApi::CheckUnsavedFiles(it) => {
+                    let reports = unsaved::current(host, &it.app, &[]).await?;
+                    respond(&it, &unsaved::warnings(&state, reports.iter()))
+                }
+                WebApi::ListUnsavedFiles(it) => {
+                    respond(&it, &unsaved::current(host, &it.app, &request.body(&it)?).await?)
+                }
+                WebApi::GetStoreVariables(it) => {
+                    let release = state.apps.get(&it.app).and_then(|app| app.current).unwrap_or(0);
+                    let environment = host.app_environment(&state, &it.app, release).await?;
+                    respond(&it, &environment.for_client(request.body(&it)?))
+                }
             }
-            (Verb::Get, ["unsaved", app]) => {
-                let app = (*app).to_owned();
-                return Box::pin(async move {
-                    let reports = unsaved::current(&self.host, &app, &[]).await?;
-                    json(&unsaved::warnings(&state, reports.iter()))
-                });
-            }
-            (Verb::Post, ["unsaved", app]) => {
-                let (app, dirs) = ((*app).to_owned(), request.json::<Vec<_>>());
-                return async move { json(&unsaved::current(&self.host, &app, &dirs?).await?) }
-                    .boxed();
-            }
-            (Verb::Post, ["variables", app]) => {
-                let (app, tunnels) = ((*app).to_owned(), request.json());
-                return Box::pin(async move {
-                    let release = state.apps.get(&app).and_then(|it| it.current).unwrap_or(0);
-                    let environment = self.host.app_environment(&state, &app, release).await?;
-                    json(&environment.for_client(tunnels?))
-                });
-            }
-            (Verb::Get, ["images", app]) => json(&images::container_default(&state, app)),
-            (Verb::Post, ["images", app]) => {
-                let (app, layers) = ((*app).to_owned(), request.json());
-                return async move { json(&images::reuse(&self.host, &state, &app, layers?).await) }
-                    .boxed();
-            }
-            (Verb::Get, ["releases", app]) => {
-                releases::releases(&state, app).and_then(|releases| json(&releases))
-            }
-            (Verb::Get, ["releases", app, "history"]) => {
-                releases::history(&state, app).and_then(|history| json(&history))
-            }
-            (Verb::Get, ["runs", app]) => releases::runs(&state, app).and_then(|runs| json(&runs)),
-            _ => Err(unknown_request(self.role(), &request)),
-        };
-        std::future::ready(response).boxed()
+        })
     }
 
     fn status(&self, state: &State, view: &View, status: &mut Status) {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use rung_admin::{Answer, RoleRequest, Verb};
-use rung_api::Finding;
+use rung_admin::{Answer, RoleRequest};
+use rung_api::endpoints::WorkerApi;
+use rung_api::{Finding, Scaling};
 use rung_control_plane::decisions::formats;
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
-use rung_host::handle::role::{json, unknown_request};
+use rung_host::handle::role::{endpoint, respond};
 use rung_host::{Host, NodeRole};
 use rung_proto::{Code, Failure, Role};
 
@@ -29,10 +29,10 @@ impl NodeRole for WorkerRole {
     }
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
-        match request.parts() {
-            (Verb::Get, path) if path == ["scaling"] => self.scaling().boxed(),
-            _ => std::future::ready(Err(unknown_request(self.role(), &request))).boxed(),
-        }
+        Box::pin(async move {
+            let WorkerApi::ListScaling(it) = endpoint(self.role(), &request)?;
+            respond(&it, &self.scaling().await?)
+        })
     }
 }
 
@@ -42,7 +42,7 @@ impl WorkerRole {
     }
 
     /// Why there are as many processes of each kind as there are: who chooses that knows.
-    async fn scaling(&self) -> Result<Bytes, Failure> {
+    async fn scaling(&self) -> Result<Vec<Scaling>, Failure> {
         let state = self.host.control.state();
         if state.format < Role::Worker.format() {
             let waited_for = formats::waited_for(&state, &self.host.view());
@@ -52,7 +52,7 @@ impl WorkerRole {
             ));
         }
         match self.host.ask_leader(&LeaderRequest::Scaling).await? {
-            LeaderAnswer::Scaling(groups) => json(&groups),
+            LeaderAnswer::Scaling(groups) => Ok(groups),
             _ => Err(Failure::new(Code::Internal, "unexpected response from the leader")),
         }
     }
