@@ -1,5 +1,6 @@
 //! The connection to a run, and the frames that arrive on it.
 
+use rung_api::endpoints::AttachRun;
 use rung_proto::run::{ATTACH_PROTOCOL, MAX_FRAME_BYTES, Output};
 use rung_proto::{Code, Failure, InstanceId, encoding};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -14,7 +15,7 @@ pub async fn connect(
     client: &Client,
     run: InstanceId,
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<>, Failure> {
-    client.upgrade(&format!("/api/v1/runs/{run}/attach"), ATTACH_PROTOCOL).await
+    client.upgrade(AttachRun::new(run), ATTACH_PROTOCOL).await
 }
 
 /// Whether a refusal may only mean that the run has no node yet, or is moving to another one.

@@ -16,12 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONNECTION, HOST, HeaderValue, UPGRADE};
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use rung_api::BundleStored;
+use rung_api::endpoints::{self as api, Effect};
+use rung_api::{BundleStored, Status};
 use rung_proto::format::{FORMAT, FORMAT_HEADER};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
@@ -31,7 +32,7 @@ use tokio::net::UnixStream;
 
 pub use self::endpoint::{Endpoint, parse_token, sha256};
 use crate::lenient;
-use crate::wire::Payload;
+use crate::wire::{Payload, encode};
 
 const SOCKET: &str = "admin.sock";
 
@@ -62,6 +63,16 @@ enum Kind {
     Upload,
     /// The node writes a whole backup before it responds.
     Download,
+}
+
+impl From<Effect> for Kind {
+    fn from(effect: Effect) -> Self {
+        match effect {
+            Effect::Read => Self::Question,
+            Effect::Change => Self::Change,
+            Effect::LongChange => Self::LongChange,
+        }
+    }
 }
 
 /// One node.
@@ -98,68 +109,55 @@ impl Client {
         matches!(self.0, Node::Remote(_))
     }
 
-    /// Asks something.
+    /// Sends a request that has no body.
     ///
     /// # Errors
     /// The node's refusal, or that it cannot be reached.
+    pub fn fetch<E: api::Endpoint<Request = (), Response: DeserializeOwned>>(
+        &self,
+        endpoint: E,
+    ) -> impl Future<Output = Result<E::Response, Failure>> {
+        self.exchange(E::ROUTE.effect.into(), request_to(&endpoint, Payload::whole("")))
+    }
+
+    /// Sends a request with a body.
+    ///
+    /// # Errors
+    /// As [`Client::fetch`], or [`Code::OutcomeUnknown`] if the response to a change is lost.
+    pub fn call<E: api::Endpoint<Request: Serialize, Response: DeserializeOwned>>(
+        &self,
+        endpoint: E,
+        body: &E::Request,
+    ) -> impl Future<Output = Result<E::Response, Failure>> {
+        let body = serde_json::to_vec(body).expect("the API's own types encode");
+        self.exchange(E::ROUTE.effect.into(), request_to(&endpoint, Payload::whole(body)))
+    }
+
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.exchange(Kind::Question, Method::GET, path, Payload::whole("")).await
+        self.exchange(Kind::Question, request("GET", path, Payload::whole(""))).await
     }
 
-    /// Sends a change. When the answer is lost its outcome is unknown, and the
-    /// error says so.
-    ///
-    /// # Errors
-    /// The node's refusal, that it cannot be reached, or
-    /// [`Code::OutcomeUnknown`].
-    pub async fn change<B: Serialize, T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: &B,
-    ) -> Result<T, Failure> {
-        let body = serde_json::to_vec(body).expect("the API's own types encode");
-        self.exchange(Kind::Change, method, path, Payload::whole(body)).await
-    }
-
-    /// Like [`Self::get`], for a read that has a body.
-    pub async fn query<B: Serialize, T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &B,
-    ) -> Result<T, Failure> {
-        let body = serde_json::to_vec(body).expect("the API's own types encode");
-        self.exchange(Kind::Question, Method::POST, path, Payload::whole(body)).await
-    }
-
-    /// Sends a change that may take as long as a whole database takes to copy.
-    ///
-    /// # Errors
-    /// As [`Client::change`].
-    pub async fn long_change<B: Serialize, T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: &B,
-    ) -> Result<T, Failure> {
-        let body = serde_json::to_vec(body).expect("the API's own types encode");
-        self.exchange(Kind::LongChange, Method::POST, path, Payload::whole(body)).await
+    pub async fn status(&self) -> Result<Status, Failure> {
+        self.fetch(api::GetStatus).await
     }
 
     /// Stores a bundle on the node.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// As [`Client::fetch`].
     pub async fn upload(&self, file: File, size: u64) -> Result<BundleStored, Failure> {
-        let body = Payload::file(file, size);
-        self.exchange(Kind::Upload, Method::PUT, "/api/v1/bundles", body).await
+        self.exchange(Kind::Upload, request_to(&api::PutBundle, Payload::file(file, size))).await
     }
 
     /// Opens a stream of lines.
     ///
     /// # Errors
-    /// As [`Client::get`].
-    pub async fn lines<T: DeserializeOwned>(&self, path: &str) -> Result<Lines<T>, Failure> {
-        let request = request(Method::GET, path, Payload::whole(""));
+    /// As [`Client::fetch`].
+    pub async fn lines<T>(
+        &self,
+        endpoint: impl api::Endpoint<Request = (), Response = T>,
+    ) -> Result<Lines<T>, Failure> {
+        let request = request_to(&endpoint, Payload::whole(""));
         let response = deadline(Kind::Question, self.send(Kind::Question, request)).await?;
         if !response.status().is_success() {
             return Err(refusal(Kind::Question, response).await);
@@ -170,13 +168,13 @@ impl Client {
     /// Switches a new connection to another protocol.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// As [`Client::fetch`].
     pub async fn upgrade(
         &self,
-        path: &str,
+        endpoint: impl api::Endpoint<Response = api::Raw>,
         protocol: &'static str,
     ) -> Result<TokioIo<Upgraded>, Failure> {
-        let mut request = request(Method::GET, path, Payload::whole(""));
+        let mut request = request_to(&endpoint, Payload::whole(""));
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
         request.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
         deadline(Kind::Question, async {
@@ -193,11 +191,8 @@ impl Client {
     async fn exchange<T: DeserializeOwned>(
         &self,
         kind: Kind,
-        method: Method,
-        path: &str,
-        body: Payload,
+        request: Request<Payload>,
     ) -> Result<T, Failure> {
-        let request = request(method, path, body);
         deadline(kind, async {
             let response = self.send(kind, request).await?;
             if !response.status().is_success() {
@@ -326,7 +321,16 @@ impl<T: DeserializeOwned> Lines<T> {
     }
 }
 
-fn request(method: Method, path: &str, body: Payload) -> Request<Payload> {
+fn request_to<E: api::Endpoint>(endpoint: &E, body: Payload) -> Request<Payload> {
+    request(E::ROUTE.method, &target(&endpoint.segments(), &endpoint.query()), body)
+}
+
+fn target(segments: &[String], query: &str) -> String {
+    let path = Vec::from_iter(segments.iter().map(|segment| encode(segment))).join("/");
+    format!("{}{path}{}{query}", api::PREFIX, if query.is_empty() { "" } else { "?" })
+}
+
+fn request(method: &str, path: &str, body: Payload) -> Request<Payload> {
     Request::builder()
         .method(method)
         .uri(path)

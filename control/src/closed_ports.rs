@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rung_api::Status;
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
@@ -42,7 +41,7 @@ pub async fn warn_during<T>(
 
 /// Never fails: the deploy itself reports an unreachable node.
 async fn warn(screen: &Screen, client: &Client, shown: &mut BTreeSet<String>) {
-    let status = timeout(TIMEOUT, client.get::<Status>("/api/v1/status")).await;
+    let status = timeout(TIMEOUT, client.status()).await;
     let Ok(Ok(status)) = status else { return };
     for warning in status.warnings {
         if (warning.contains(MARKER) || warning.contains(NO_EFFECT))

@@ -48,7 +48,8 @@ mod upgrade;
 
 use std::time::Duration;
 
-use rung_api::{Change, Operation};
+use rung_api::Change;
+use rung_api::endpoints::{GetOperation, ListOperations};
 use rung_proto::OperationId;
 
 use crate::args::{Arguments, Command, OpCommand};
@@ -175,7 +176,7 @@ pub async fn run_with(
 async fn op(screen: &Screen, client: &Client, command: OpCommand) -> Result<Exit, Trouble> {
     match command {
         OpCommand::Ls(filter) => {
-            let mut operations: Vec<Operation> = client.get("/api/v1/operations").await?;
+            let mut operations = client.fetch(ListOperations).await?;
             operations.retain(|it| filter.is_named_in(&it.summary));
             screen.show(
                 &operations,
@@ -184,7 +185,7 @@ async fn op(screen: &Screen, client: &Client, command: OpCommand) -> Result<Exit
             );
         }
         OpCommand::Show { id } => {
-            let operation: Operation = client.get(&format!("/api/v1/operations/{id}")).await?;
+            let operation = client.fetch(GetOperation::new(id)).await?;
             screen.show(
                 &operation,
                 |operation| vec![operation.id.to_string()],

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use rung_api::endpoints::{GetBackupStatus, ListStores};
 use rung_api::{BackupStatus, Change, ChangeRequest, Status, StoreInfo, StoreState};
 use rung_proto::Failure;
 
@@ -71,9 +72,9 @@ impl Deletion<'_> {
     }
 
     async fn table(self, client: &Client) -> Result<Table, Failure> {
-        let stores: Vec<StoreInfo> = client.get("/api/v1/roles/web/stores").await?;
-        let status: Status = client.get("/api/v1/status").await?;
-        let off_site: Option<BackupStatus> = client.get("/api/v1/roles/control/backup").await.ok();
+        let stores = client.fetch(ListStores).await?;
+        let status = client.status().await?;
+        let off_site = client.fetch(GetBackupStatus).await.ok();
         let mut table = Table::new(&["STORE", "SIZE", "BACKUP"]);
         for store in stores.iter().filter(|it| self.includes(it)) {
             table.row(vec![

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use http::Method;
+use rung_api::endpoints::{GetIdempotencyKey, RetryChange, SubmitChange, SubmitKeyedChange};
 use rung_api::{ChangeAnswer, ChangeRequest};
 use rung_proto::{Code, Failure};
 
 use crate::client::Client;
 use crate::output::Screen;
-use crate::wire::encode;
 
 /// Covers a restart of the node and an election on an overloaded cluster.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,19 +25,18 @@ pub async fn submit(
 ) -> Result<ChangeAnswer, Failure> {
     let key = if request.dry_run { None } else { idempotency_key(client).await? };
     let Some(key) = key else {
-        return client.change(Method::POST, "/api/v1/operations", request).await;
+        return client.call(SubmitChange, request).await;
     };
-    let path = format!("/api/v1/changes/{}", encode(&key));
-    let lost = match client.change(Method::POST, &path, request).await {
+    let lost = match client.call(SubmitKeyedChange::new(&key), request).await {
         Err(failure) if failure.code == Code::OutcomeUnknown => failure,
         answered => return answered,
     };
     screen.note("the response was lost; checking whether the change was applied");
-    let (path, mut last_error) = (format!("{path}/retry"), None);
+    let mut last_error = None;
     let retries = async {
         loop {
             // Only a successful response holds the outcome. An error concerns this attempt alone.
-            match client.change(Method::POST, &path, request).await {
+            match client.call(RetryChange::new(&key), request).await {
                 Ok(outcome) => return outcome,
                 Err(failure) => last_error = Some(failure.code),
             }
@@ -55,7 +53,7 @@ pub async fn submit(
 
 /// A new key, or `None` if this node or another one is too old for keys.
 async fn idempotency_key(client: &Client) -> Result<Option<String>, Failure> {
-    match client.get("/api/v1/idempotency-key").await {
+    match client.fetch(GetIdempotencyKey).await {
         Err(failure) if failure.code == Code::NotFound => Ok(None),
         key => key,
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use rung_api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState, Status, StepState};
+use rung_api::endpoints::{GetOperation, ListOperations};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState, StepState};
 use rung_proto::{Code, Failure, OperationId};
 
 use crate::args::ChangeOptions;
@@ -69,7 +70,7 @@ fn named_operation(refusal: &Failure) -> Option<OperationId> {
 }
 
 async fn running_deploy(client: &Client, app: &str) -> Result<Option<OperationId>, Failure> {
-    let operations: Vec<Operation> = client.get("/api/v1/operations").await?;
+    let operations = client.fetch(ListOperations).await?;
     let prefix = format!("deploy {app} ");
     let mut running = operations.iter().filter(|it| !it.state.is_finished());
     Ok(running.find(|it| it.kind == "deploy" && it.summary.starts_with(&prefix)).map(|it| it.id))
@@ -85,8 +86,8 @@ async fn cancel(
     let mut why = String::new();
     for _ in 0..MAX_CANCEL_ATTEMPTS {
         // Read first, so that the operation is at least as recent as the index.
-        let index = client.get::<Status>("/api/v1/status").await?.cluster.index;
-        let canceled = match client.get::<Operation>(&format!("/api/v1/operations/{id}")).await {
+        let index = client.status().await?.cluster.index;
+        let canceled = match client.fetch(GetOperation::new(id)).await {
             Ok(it) if !SUPERSEDED_KINDS.contains(&it.kind.as_str()) => return Ok(None),
             Ok(it) if it.state.is_finished() => return Ok(Some(it)),
             Ok(it) => match release_step(&it) {

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use rung_api::TUNNEL_PROTOCOL;
+use rung_api::endpoints::OpenTunnel;
 use rung_proto::{Code, Failure, Role};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -10,7 +11,6 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::render::text::clean;
-use crate::wire::encode;
 
 /// The node's limit of streams. More connections wait in the listen queue.
 const MAX_CONNECTIONS: usize = 64;
@@ -18,7 +18,7 @@ const MAX_CONNECTIONS: usize = 64;
 pub struct Tunnel {
     listener: TcpListener,
     client: Client,
-    path: String,
+    endpoint: OpenTunnel,
     pub address: SocketAddr,
 }
 
@@ -32,8 +32,7 @@ impl Tunnel {
         };
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let path = format!("/api/v1/tunnels/{role}/{}", encode(app));
-        Ok(Self { listener, client: client.clone(), path, address })
+        Ok(Self { listener, client: client.clone(), endpoint: OpenTunnel::new(role, app), address })
     }
 
     /// Forwards connections until the node refuses one for a reason that will not pass, such as
@@ -50,7 +49,7 @@ impl Tunnel {
                             return Failure::new(Code::Internal, what).because(error);
                         }
                     };
-                    connections.spawn(forward(self.client.clone(), self.path.clone(), local));
+                    connections.spawn(forward(self.client.clone(), self.endpoint.clone(), local));
                 }
                 Some(ended) = connections.join_next() => match ended {
                     Ok(Err(failure)) if is_transient(&failure) => {
@@ -68,8 +67,12 @@ fn is_transient(failure: &Failure) -> bool {
     matches!(failure.code, Code::Unreachable | Code::Overloaded)
 }
 
-async fn forward(client: Client, path: String, mut local: TcpStream) -> Result<(), Failure> {
-    let mut remote = client.upgrade(&path, TUNNEL_PROTOCOL).await?;
+async fn forward(
+    client: Client,
+    endpoint: OpenTunnel,
+    mut local: TcpStream,
+) -> Result<(), Failure> {
+    let mut remote = client.upgrade(endpoint, TUNNEL_PROTOCOL).await?;
     // The program on the local port reports a broken connection itself.
     let _ = local.set_nodelay(true);
     let _ = copy_bidirectional(&mut local, &mut remote).await;

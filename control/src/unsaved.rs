@@ -1,7 +1,8 @@
 //! Protects the files that an app has written outside its volume and shared directories.
 
+use rung_api::endpoints::{CheckUnsavedFiles, ListUnsavedFiles};
 use rung_api::soft::UnsavedFiles;
-use rung_api::{ChangeAnswer, ChangeRequest, Finding};
+use rung_api::{ChangeAnswer, ChangeRequest};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::PlannedMount;
 use rung_bundle::manifest::project::STAGING;
@@ -13,12 +14,10 @@ use crate::output::Screen;
 use crate::render::text::clean;
 use crate::render::time;
 use crate::submit::submit;
-use crate::wire::encode;
 
 /// Never fails: older nodes lack the endpoint, and the change itself reports any other error.
 pub async fn warn(screen: &Screen, client: &Client, app: &str) {
-    let path = format!("/api/v1/roles/web/unsaved/{}", encode(app));
-    for finding in client.get::<Vec<Finding>>(&path).await.unwrap_or_default() {
+    for finding in client.fetch(CheckUnsavedFiles::new(app)).await.unwrap_or_default() {
         screen.note(&format!("warning: {}", clean(&finding.message)));
         screen.note(&format!("  fix: {}", clean(&finding.next)));
     }
@@ -38,8 +37,7 @@ pub async fn protect(
 ) -> Result<(), Failure> {
     let (app, choice) = (&manifest.name, options.adopt.as_deref());
     let dirs = if choice == Some("none") { Vec::new() } else { mounts };
-    let path = format!("/api/v1/roles/web/unsaved/{}", encode(app));
-    let reports: Vec<UnsavedFiles> = match client.query(&path, &dirs).await {
+    let reports = match client.call(ListUnsavedFiles::new(app), &dirs).await {
         // An older node lacks the endpoint, and the deploy itself reports a missing right.
         Err(it) if matches!(it.code, Code::NotFound | Code::Usage | Code::Forbidden) => {
             warn(screen, client, app).await;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use rung_api::endpoints::{Endpoint, GetOperation};
 use rung_api::{Operation, Step, StepState};
 use rung_proto::{Code, Failure, OperationId};
 use tokio::sync::watch;
@@ -123,13 +124,13 @@ impl<'a> Watch<'a> {
     }
 
     async fn watch_to_end(&mut self) -> Result<Operation, Trouble> {
-        let path = format!("/api/v1/operations/{}?follow=true", self.id);
+        let follow = GetOperation::new(self.id).with_query("follow=true".to_owned());
         let mut away: Option<Instant> = None;
         loop {
             if let Some(ended) = self.ended() {
                 return Ok(ended);
             }
-            let failure = match self.client.lines(&path).await {
+            let failure = match self.client.lines(follow.clone()).await {
                 Ok(lines) => {
                     away = None;
                     self.read(lines).await

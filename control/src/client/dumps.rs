@@ -3,32 +3,28 @@
 use std::fs::File;
 use std::io::Write;
 
-use http::Method;
 use http_body_util::BodyExt;
 use rung_api::RestoreReport;
+use rung_api::endpoints::{DownloadDump, UploadDump, UploadDumpWithRoles};
 use rung_proto::{Code, Failure};
 use tokio::time::timeout;
 
-use super::{CHANGE, Client, Kind, deadline, lost, refusal, request};
-use crate::wire::{Payload, encode};
+use super::{CHANGE, Client, Kind, deadline, lost, refusal, request_to};
+use crate::wire::Payload;
 
 const POSITION_HEADER: &str = "rung-position";
-
-fn path(database: &str) -> String {
-    format!("/api/v1/dumps/{}", encode(database))
-}
 
 impl Client {
     /// Writes a backup to `file`, and returns the position of the database that it includes.
     ///
     /// # Errors
-    /// As [`Client::get`], also when the body is incomplete.
+    /// As [`Client::fetch`], also when the body is incomplete.
     pub async fn download_backup(
         &self,
         database: &str,
         mut file: &File,
     ) -> Result<String, Failure> {
-        let request = request(Method::POST, &path(database), Payload::whole(""));
+        let request = request_to(&DownloadDump::new(database), Payload::whole(""));
         let response = deadline(Kind::Download, self.send(Kind::Download, request)).await?;
         if !response.status().is_success() {
             return Err(refusal(Kind::Download, response).await);
@@ -50,7 +46,7 @@ impl Client {
     /// Replaces the contents of a database with a backup.
     ///
     /// # Errors
-    /// As [`Client::change`].
+    /// As [`Client::call`].
     pub async fn restore_backup(
         &self,
         database: &str,
@@ -58,7 +54,10 @@ impl Client {
         size: u64,
         keep_roles: bool,
     ) -> Result<RestoreReport, Failure> {
-        let path = path(database) + if keep_roles { "/with-roles" } else { "" };
-        self.exchange(Kind::LongChange, Method::PUT, &path, Payload::file(file, size)).await
+        let request = match (keep_roles, Payload::file(file, size)) {
+            (true, body) => request_to(&UploadDumpWithRoles::new(database), body),
+            (false, body) => request_to(&UploadDump::new(database), body),
+        };
+        self.exchange(Kind::LongChange, request).await
     }
 }

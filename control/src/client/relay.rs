@@ -1,7 +1,7 @@
 //! Requests of `ctl dashboard`, whose responses go to the browser unparsed.
 
 use bytes::Bytes;
-use http::{Method, Response};
+use http::Response;
 use rung_proto::Failure;
 
 use super::{Client, Kind, deadline, request, whole_body};
@@ -14,7 +14,7 @@ impl Client {
     /// # Errors
     /// When the node cannot be reached.
     pub async fn relay(&self, path: &str) -> Result<Response<Bytes>, Failure> {
-        let request = request(Method::GET, path, Payload::whole(""));
+        let request = request("GET", path, Payload::whole(""));
         deadline(Kind::Question, async {
             let response = self.send(Kind::Question, request).await?;
             let status = response.status();

@@ -6,7 +6,8 @@ mod fake_remote;
 
 use clap::Parser;
 use rung_admin::Limits;
-use rung_api::{Login, OperatorRole, OperatorToken};
+use rung_api::endpoints::GetLogin;
+use rung_api::{OperatorRole, OperatorToken};
 use rung_proto::{Digest, Role};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -64,7 +65,7 @@ fn a_url_has_only_a_host_and_a_port() {
 #[tokio::test]
 async fn the_token_is_sent_only_to_a_node_of_its_cluster() {
     let (_root, node, token) = start(OperatorRole::Viewer).await;
-    let login = async |token| client(&node, token).get::<Login>("/api/v1/login").await;
+    let login = async |token| client(&node, token).fetch(GetLogin).await;
     assert_eq!(login(token.clone()).await.unwrap().operator.name, "ci");
     let foreign = OperatorToken { ca_hash: Digest([1; 32]), ..token.clone() };
     assert_eq!(login(foreign).await.unwrap_err().code, Code::WrongCluster);

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use http::Method;
+use rung_api::endpoints::{ListAlerts, TestReceiver, TestReceivers};
 use rung_api::{
-    AlertChange, AlertEndpoint, AlertMatcher, Alerts, Change, MailEndpoint, MailLogin, MailTls,
-    ReceiverTest,
+    AlertChange, AlertEndpoint, AlertMatcher, Change, MailEndpoint, MailLogin, MailTls,
 };
 use rung_proto::{Code, Failure};
 
@@ -13,11 +12,9 @@ use crate::args::AppFilter;
 use crate::args::alerts::{AddReceiver, AlertCommand, Matcher, SetRule, WebhookKind};
 use crate::client::Client;
 use crate::files::read_text;
+use crate::mutation;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::alerts;
-use crate::{mutation, wire};
-
-const PATH: &str = "/api/v1/roles/control/alerts";
 
 pub async fn run(screen: &Screen, client: &Client, command: AlertCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
@@ -54,7 +51,7 @@ async fn list(
     all: bool,
     filter: &AppFilter,
 ) -> Result<Exit, Trouble> {
-    let mut listed: Alerts = client.get(PATH).await?;
+    let mut listed = client.fetch(ListAlerts).await?;
     listed
         .alerts
         .retain(|it| filter.is_named_in(it.alert.app.as_ref().unwrap_or(&it.alert.subject)));
@@ -70,9 +67,10 @@ async fn list(
 }
 
 async fn test(screen: &Screen, client: &Client, name: Option<&str>) -> Result<Exit, Trouble> {
-    let receiver = name.map(|name| format!("/{}", wire::encode(name))).unwrap_or_default();
-    let path = format!("{PATH}/test{receiver}");
-    let results: Vec<ReceiverTest> = client.change(Method::POST, &path, &()).await?;
+    let results = match name {
+        Some(name) => client.call(TestReceiver::new(name), &()).await?,
+        None => client.call(TestReceivers, &()).await?,
+    };
     screen.show(
         &results,
         |all| all.iter().filter(|it| it.error.is_none()).map(|it| it.receiver.clone()).collect(),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use rung_api::{App, AppMetric, Change, EnvName, Login, OperatorRole, Status};
+use rung_api::endpoints::{GetLogin, ListAppMetrics, ListEnv};
+use rung_api::{App, Change, OperatorRole};
 use rung_bundle::build::is_public_variable;
 use rung_proto::{Code, Failure};
 
@@ -14,7 +15,6 @@ use crate::deletion::Deletion;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::{metrics, overview, text, time};
-use crate::wire::encode;
 use crate::{env_file, mutation};
 
 pub async fn env(screen: &Screen, client: &Client, command: EnvCommand) -> Result<Exit, Trouble> {
@@ -71,7 +71,7 @@ fn add_variables<'a>(
 }
 
 async fn list_env(screen: &Screen, client: &Client, app: &str) -> Result<Exit, Trouble> {
-    let names: Vec<EnvName> = client.get(&format!("/api/v1/apps/{}/env", encode(app))).await?;
+    let names = client.fetch(ListEnv::new(app)).await?;
     screen.show(
         &names,
         |names| names.iter().map(|variable| variable.name.clone()).collect(),
@@ -95,7 +95,7 @@ async fn remove_with_data(
     app: String,
     mut options: ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let runs = status.apps.iter().any(|it| it.name == app);
     // The configuration can be backed up only while the app exists.
     let is_flushed = flush_before_removal(screen, client, &app).await;
@@ -136,7 +136,7 @@ async fn remove_with_data(
 pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Result<Exit, Trouble> {
     match command {
         AppCommand::Ls(filter) => {
-            let mut status: Status = client.get("/api/v1/status").await?;
+            let mut status = client.status().await?;
             status.apps.retain(|app| filter.includes(&app.name));
             screen.show(
                 &status.apps,
@@ -145,7 +145,7 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
             );
         }
         AppCommand::Show { app } => {
-            let status: Status = client.get("/api/v1/status").await?;
+            let status = client.status().await?;
             let app = find(status.apps, &app)?;
             screen.show(
                 &app,
@@ -187,7 +187,7 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
 
 async fn is_admin(client: &Client) -> Result<bool, Failure> {
     Ok(!client.is_remote()
-        || client.get::<Login>("/api/v1/login").await?.operator.grant.role == OperatorRole::Admin)
+        || client.fetch(GetLogin).await?.operator.grant.role == OperatorRole::Admin)
 }
 
 async fn block(
@@ -203,10 +203,9 @@ async fn block(
 
 /// Fails when one of them has no answer.
 async fn show_metrics(screen: &Screen, client: &Client, app: &str) -> Result<Exit, Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     find(status.apps, app)?;
-    let path = format!("/api/v1/databases/{}/metrics", encode(app));
-    let metrics: Vec<AppMetric> = client.get(&path).await?;
+    let metrics = client.fetch(ListAppMetrics::new(app)).await?;
     if metrics.is_empty() {
         screen.note(&format!("{app} has no [metrics] section in its rung.toml"));
     }

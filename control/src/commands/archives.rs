@@ -5,7 +5,8 @@ use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rung_api::{ArchiveContent, ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Status};
+use rung_api::endpoints::InspectArchive;
+use rung_api::{ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Status};
 use rung_proto::{Code, Failure, Role};
 use tokio::time::sleep;
 
@@ -53,7 +54,7 @@ pub async fn list(screen: &Screen, client: &Client, what: &str) -> Result<(), Tr
         rung_backup_setup::refuse_url(Path::new(what))?;
         absolute(Path::new(what))?
     } else {
-        let status: Status = client.get("/api/v1/status").await?;
+        let status = client.status().await?;
         let known = names(&status.db);
         let shard = status.db.into_iter().find(|shard| shard.database == what);
         let shard = shard.ok_or_else(|| not_there(what, &known))?;
@@ -64,8 +65,7 @@ pub async fn list(screen: &Screen, client: &Client, what: &str) -> Result<(), Tr
         })?;
         archive.dir
     };
-    let content: ArchiveContent =
-        client.long_change("/api/v1/archives", &ArchiveRequest { dir }).await?;
+    let content = client.call(InspectArchive, &ArchiveRequest { dir }).await?;
     screen.show(
         &content,
         |content| content.ranges.iter().map(|range| time::long(range.to_ms)).collect(),
@@ -92,7 +92,7 @@ pub async fn ensure(
     database: &str,
     backup: &Path,
 ) -> Result<(), Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     if !names(&status.db).iter().any(|known| known == database) {
         let name = database.to_owned();
         // Only PostgreSQL's archives have this file.
@@ -120,7 +120,7 @@ pub async fn lead_here_if_possible(
     client: &Client,
     database: &str,
 ) -> Result<(), Trouble> {
-    let Status { cluster, nodes, db, .. } = client.get("/api/v1/status").await?;
+    let Status { cluster, nodes, db, .. } = client.status().await?;
     let is_in_pool =
         nodes.iter().any(|it| it.name == cluster.answered_by && it.roles.contains(&Role::Db));
     let has_primary =
@@ -133,7 +133,7 @@ pub async fn lead_here(screen: &Screen, client: &Client, database: &str) -> Resu
     let started = Instant::now();
     let mut deadline = started + LEAD;
     loop {
-        let status: Status = client.get("/api/v1/status").await?;
+        let status = client.status().await?;
         let (here, mut shards) = (status.cluster.answered_by, status.db.into_iter());
         let shard = shards.find(|shard| shard.database == database);
         if shard.as_ref().is_some_and(|shard| shard.primary.as_ref() == Some(&here)) {

@@ -4,6 +4,7 @@ mod setup;
 
 use std::time::Duration;
 
+use rung_api::endpoints::{FlushBackups, GetBackupStatus, StartTrialRestore};
 use rung_api::{BackupChange, BackupProgress, BackupStatus, Change, ChangeAnswer};
 use rung_proto::{Code, Failure};
 use tokio::time::{Instant, sleep};
@@ -16,7 +17,6 @@ use crate::render::text::{clean, counted};
 use crate::render::{backups, time};
 use crate::submit::submit;
 
-const PATH: &str = "/api/v1/roles/control/backup";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A flush is repeated for nodes that took an upload over, or whose clocks are behind.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ pub async fn run(
         BackupCommand::Setup(args) => return setup::run(screen, client, args).await,
         BackupCommand::Restore(args) => return super::restore::run(screen, client, args).await,
         BackupCommand::Status(filter) => {
-            let mut status: BackupStatus = client.get(PATH).await?;
+            let mut status = client.fetch(GetBackupStatus).await?;
             status.apps.retain(|app| filter.includes(&app.name));
             return Ok(show(screen, &status));
         }
@@ -64,7 +64,7 @@ async fn confirm_shortening(
     client: &Client,
     keep_ms: u64,
 ) -> Result<bool, Failure> {
-    if client.get::<BackupStatus>(PATH).await?.keep_ms <= keep_ms {
+    if client.fetch(GetBackupStatus).await?.keep_ms <= keep_ms {
         return Ok(false);
     }
     let change = BackupChange::Retain { keep_ms, accept_data_loss: true };
@@ -96,7 +96,7 @@ fn show(screen: &Screen, status: &BackupStatus) -> Exit {
 /// warning, so that a broken target or store cannot prevent a removal. Returns false after one.
 pub async fn flush_before_removal(screen: &Screen, client: &Client, name: &str) -> bool {
     let flushed = async {
-        if client.get::<BackupStatus>(PATH).await?.apps.iter().any(|app| app.name == name) {
+        if client.fetch(GetBackupStatus).await?.apps.iter().any(|app| app.name == name) {
             flush(screen, client, Some(name), Instant::now() + REMOVAL_FLUSH_TIMEOUT).await?;
         }
         Ok(())
@@ -117,8 +117,7 @@ async fn flush(
     app: Option<&str>,
     deadline: Instant,
 ) -> Result<BackupStatus, Failure> {
-    let path = format!("{PATH}/flush");
-    let mut status: BackupStatus = client.long_change(&path, &()).await?;
+    let mut status = client.call(FlushBackups, &()).await?;
     let (wanted_ms, mut flushed, mut reported) = (status.now_ms, Instant::now(), None);
     loop {
         status.apps.retain(|it| app.is_none_or(|app| it.name == app));
@@ -144,9 +143,9 @@ async fn flush(
         status = match flushed.elapsed() >= FLUSH_INTERVAL {
             true => {
                 flushed = Instant::now();
-                client.long_change(&path, &()).await?
+                client.call(FlushBackups, &()).await?
             }
-            false => client.get(PATH).await?,
+            false => client.fetch(GetBackupStatus).await?,
         };
     }
 }
@@ -165,10 +164,10 @@ async fn verify(screen: &Screen, client: &Client, deadline: Instant) -> Result<E
     // If that waited for a new base backup, the other stores must catch up with it. Otherwise
     // their common point would depend on the previous base, which the trial does not read.
     note_problems(screen, &flush(screen, client, None, deadline).await?);
-    let started: BackupStatus = client.long_change(&format!("{PATH}/trial"), &()).await?;
+    let started = client.call(StartTrialRestore, &()).await?;
     screen.note("restoring every store into a scratch directory");
     let trial = loop {
-        let status: BackupStatus = client.get(PATH).await?;
+        let status = client.fetch(GetBackupStatus).await?;
         if let Some(trial) = status.trial.filter(|it| it.at_ms >= started.now_ms && !it.sampled) {
             break trial;
         }

@@ -1,6 +1,9 @@
 //! What apps have in their cache.
 
-use rung_api::{CacheEntry, CacheKey, CacheOverview, CacheTop, CacheUrl, CacheValue, Change};
+use rung_api::endpoints::{
+    FlushCache, GetCacheKey, GetCacheTop, GetCacheUrl, ListCaches, LocateCacheKey, SetCacheKey,
+};
+use rung_api::{CacheEntry, CacheKey, Change};
 use rung_proto::{Code, Failure};
 
 use crate::args::{AppFilter, CacheCommand};
@@ -8,21 +11,15 @@ use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::cache;
-use crate::wire::encode;
-
-const CACHE: &str = "/api/v1/roles/cache";
 
 pub async fn run(
     screen: &Screen,
     client: &Client,
     command: Option<CacheCommand>,
 ) -> Result<Exit, Trouble> {
-    let path = |what: &str, app: &str, key: &str| {
-        format!("{CACHE}/{what}/{}/{}", encode(app), encode(key))
-    };
     match command.unwrap_or(CacheCommand::Ls(AppFilter::default())) {
         CacheCommand::Ls(filter) => {
-            let mut overview: CacheOverview = client.get(CACHE).await?;
+            let mut overview = client.fetch(ListCaches).await?;
             overview.nodes.iter_mut().for_each(|it| it.apps.retain(|it| filter.includes(&it.app)));
             screen.show(
                 &overview,
@@ -31,11 +28,11 @@ pub async fn run(
             );
         }
         CacheCommand::Url { app } => {
-            let url: CacheUrl = client.get(&format!("{CACHE}/urls/{}", encode(&app))).await?;
+            let url = client.fetch(GetCacheUrl::new(&app)).await?;
             screen.show(&url, |url| vec![url.url.clone()], |url| format!("{}\n", url.url));
         }
         CacheCommand::Get { app, key } => {
-            let found: CacheValue = client.get(&path("keys", &app, &key)).await?;
+            let found = client.fetch(GetCacheKey::new(&app, &key)).await?;
             let Some(value) = &found.value else {
                 return Err(Failure::new(Code::NotFound, format!("there is no key {key}")).into());
             };
@@ -44,11 +41,11 @@ pub async fn run(
         CacheCommand::Set { app, key, value, ttl } => {
             let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
             let entry = CacheEntry { value, ttl_ms };
-            let () = client.long_change(&path("keys", &app, &key), &entry).await?;
+            client.call(SetCacheKey::new(&app, &key), &entry).await?;
             screen.note(&format!("{key} is set"));
         }
         CacheCommand::Locate { app, key } => {
-            let place: CacheKey = client.get(&path("places", &app, &key)).await?;
+            let place = client.fetch(LocateCacheKey::new(&app, &key)).await?;
             let node = |place: &CacheKey| place.node.clone().unwrap_or_else(|| "none".to_owned());
             screen.show(
                 &place,
@@ -57,7 +54,7 @@ pub async fn run(
             );
         }
         CacheCommand::Top { app } => {
-            let top: CacheTop = client.get(&format!("{CACHE}/top/{}", encode(&app))).await?;
+            let top = client.fetch(GetCacheTop::new(&app)).await?;
             screen.show(
                 &top,
                 |top| top.used.iter().map(|key| key.key.clone()).collect(),
@@ -72,8 +69,7 @@ pub async fn run(
             return mutation::run(screen, client, change, &options).await;
         }
         CacheCommand::Flush { app } => {
-            let path = format!("{CACHE}/flush/{}", encode(&app));
-            let () = client.long_change(&path, &()).await?;
+            client.call(FlushCache::new(&app), &()).await?;
             screen.note(&format!("the cache of {app} is empty"));
         }
     }

@@ -1,6 +1,7 @@
 //! `ctl capacity`.
 
 use rung_api::TierCapacity;
+use rung_api::endpoints::GetCapacity;
 
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
@@ -8,7 +9,7 @@ use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::{clean, percent};
 
 pub async fn run(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let tiers: Vec<TierCapacity> = client.get("/api/v1/capacity").await?;
+    let tiers = client.fetch(GetCapacity).await?;
     let names = tiers.iter().map(|it| it.tier.clone()).collect();
     screen.show(&tiers, |_| names, |tiers| report(screen, tiers));
     Ok(Exit::Done)

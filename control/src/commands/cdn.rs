@@ -1,6 +1,7 @@
 //! What edges keep.
 
-use rung_api::{CdnStored, Change, Purge};
+use rung_api::endpoints::ListCdnAssets;
+use rung_api::{Change, Purge};
 use rung_proto::{Code, Failure};
 
 use crate::args::CdnCommand;
@@ -18,7 +19,7 @@ pub async fn run(screen: &Screen, client: &Client, command: CdnCommand) -> Resul
             return mutation::run(screen, client, change, &options).await;
         }
     };
-    let stored: CdnStored = client.get(&format!("/api/v1/roles/cdn/{order}/{most}")).await?;
+    let stored = client.fetch(ListCdnAssets::new(order, most)).await?;
     screen.show(
         &stored,
         |stored| stored.assets.iter().map(|asset| asset.url.clone()).collect(),

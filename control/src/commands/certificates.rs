@@ -3,10 +3,9 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use http::Method;
+use rung_api::endpoints::{ListCertificates, ReadCertificate};
 use rung_api::{
-    CertificateAuthority, CertificateChange, CertificateFiles, Certificates, Change,
-    ExternalAccount, IssuedCertificate,
+    CertificateAuthority, CertificateChange, CertificateFiles, Change, ExternalAccount,
 };
 use rung_certificate::{CertificateError, Material};
 use rung_proto::{Code, Failure};
@@ -18,13 +17,12 @@ use crate::mutation;
 use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::certificates;
 
-const CERTIFICATES: &str = "/api/v1/roles/lb/certificates";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 pub async fn run(screen: &Screen, client: &Client, command: CertCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
         CertCommand::Ls => {
-            let all: Certificates = client.get(CERTIFICATES).await?;
+            let all = client.fetch(ListCertificates).await?;
             screen.show(
                 &all,
                 |all| all.domains.iter().map(|one| one.domain.clone()).collect(),
@@ -45,8 +43,7 @@ pub async fn run(screen: &Screen, client: &Client, command: CertCommand) -> Resu
         }
         CertCommand::Add { certificate, key, chain, options } => {
             let files = read_files([certificate].into_iter().chain(key).chain(chain))?;
-            let path = format!("{CERTIFICATES}/read");
-            let certificate: IssuedCertificate = client.change(Method::POST, &path, &files).await?;
+            let certificate = client.call(ReadCertificate, &files).await?;
             match [&files.chain, &certificate.chain].map(|it| it.matches("-----BEGIN").count()) {
                 [_, 1] => screen.note(
                     "there is only one certificate; if the CA also sent intermediate \

@@ -7,7 +7,8 @@ mod terminal;
 use std::pin::pin;
 use std::time::Duration;
 
-use rung_api::{Change, ChangeAnswer, Operation};
+use rung_api::endpoints::GetOperation;
+use rung_api::{Change, ChangeAnswer};
 use rung_proto::run::{RunOutcome, RunResult};
 use rung_proto::{Code, Failure, OperationId};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -107,7 +108,7 @@ async fn connect(
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<>, Trouble> {
     let mut last_seen = Instant::now();
     loop {
-        match client.get::<Operation>(&format!("/api/v1/operations/{id}")).await {
+        match client.fetch(GetOperation::new(id)).await {
             Ok(operation) if operation.state.is_finished() => {
                 let ended = || Failure::new(Code::AppFailed, "the command was not started");
                 let failure = operation.failure.unwrap_or_else(ended);

@@ -1,6 +1,7 @@
 //! `ctl cron`.
 
-use rung_api::{Change, CronJob, Status};
+use rung_api::endpoints::ListCronJobs;
+use rung_api::{Change, CronJob};
 
 use super::apps;
 use crate::args::CronCommand;
@@ -20,11 +21,11 @@ pub async fn run(screen: &Screen, client: &Client, command: CronCommand) -> Resu
 }
 
 async fn list(screen: &Screen, client: &Client, app: Option<String>) -> Result<Exit, Trouble> {
-    let mut jobs: Vec<CronJob> = client.get("/api/v1/roles/web/cron").await?;
+    let mut jobs = client.fetch(ListCronJobs).await?;
     if let Some(app) = app {
         jobs.retain(|job| job.app == app);
         if jobs.is_empty() {
-            apps::find(client.get::<Status>("/api/v1/status").await?.apps, &app)?;
+            apps::find(client.status().await?.apps, &app)?;
         }
     }
     screen.show(

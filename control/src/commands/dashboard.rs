@@ -12,7 +12,6 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rung_api::Status;
 use rung_proto::{Code, Failure};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -34,7 +33,7 @@ pub async fn run(
 ) -> Result<Exit, Trouble> {
     let (listener, address) = listen(arguments.listen).await?;
     // Reports a wrong target or token here rather than in the browser.
-    let _: Status = client.get("/api/v1/status").await?;
+    client.status().await?;
     let secrets = Secrets::random()?;
     // Browsers never send a fragment, so a link preview does not use up the ticket.
     let url = format!("http://{address}/#ticket={}", secrets.ticket());

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use http::Method;
-use rung_api::{
-    CanLose, Change, ChaosDone, DcLocation, Fault, FaultRequest, Node, NodeState, Status,
-};
+use rung_api::endpoints::{CheckLoss, Endpoint, GetNearNetworks, InjectFault};
+use rung_api::{CanLose, Change, DcLocation, Fault, FaultRequest, Node, NodeState, Status};
 use rung_proto::{Code, Failure, Prefix, Role};
 use serde::Serialize;
 use tokio::time::sleep;
@@ -18,7 +16,6 @@ use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::{Cell, Table, Tone};
 use crate::render::text::clean;
-use crate::wire::encode;
 
 pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
@@ -65,7 +62,7 @@ pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<
 
 /// Which networks are near to which data center.
 async fn show_near(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let near: BTreeMap<String, Vec<Prefix>> = client.get("/api/v1/roles/dns/near").await?;
+    let near = client.fetch(GetNearNetworks).await?;
     let names = |near: &BTreeMap<String, Vec<Prefix>>| near.keys().cloned().collect();
     screen.show(&near, names, |near| {
         let mut table = Table::new(&["NETWORK", "NEAR TO"]);
@@ -103,7 +100,7 @@ struct DataCenter {
 }
 
 async fn list(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let mut names: Vec<&str> = status.nodes.iter().map(|node| node.dc.as_str()).collect();
     names.sort_unstable();
     names.dedup();
@@ -192,8 +189,7 @@ fn table(all: &[DataCenter]) -> Table {
 }
 
 async fn ask_loss(client: &Client, wanted: &[String]) -> Result<CanLose, Failure> {
-    let path: Vec<String> = wanted.iter().map(|name| encode(name)).collect();
-    client.get(&format!("/api/v1/can-lose/{}", path.join("/"))).await
+    client.fetch(CheckLoss.with_segments(wanted)).await
 }
 
 pub async fn can_lose(
@@ -247,7 +243,7 @@ pub(super) async fn wait_until_judged(
     deadline: Instant,
 ) -> Result<(), Failure> {
     loop {
-        let status: Status = client.get("/api/v1/status").await?;
+        let status = client.status().await?;
         let mut nodes = status.nodes.iter().filter(|node| dc.is_none_or(|dc| node.dc == dc));
         if !nodes.any(|node| node.state == NodeState::Suspect) || Instant::now() >= deadline {
             return Ok(());
@@ -285,7 +281,7 @@ pub async fn chaos(
     };
     let for_ms = u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
     let request = FaultRequest { fault, for_ms, requested_by: mutation::requested_by() };
-    let done: ChaosDone = client.change(Method::POST, "/api/v1/chaos", &request).await?;
+    let done = client.call(InjectFault, &request).await?;
     screen.show(
         &done,
         |done| done.nodes.clone(),

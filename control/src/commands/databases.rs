@@ -10,9 +10,13 @@ mod upgrade;
 
 use std::path::{Path, PathBuf};
 
+use rung_api::endpoints::{
+    BackUpDatabase, GetDatabaseTop, GetDatabaseUrl, GetLoginUrl, RestoreArchive, RestoreDatabase,
+    RestoreWithRoles,
+};
 use rung_api::{
-    ArchiveMoment, ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseTop,
-    DatabaseUrl, Engine, RestoreReport, Status, TerminateRequest,
+    ArchiveMoment, ArchiveRestore, BackupDone, BackupRequest, Change, DatabaseShard, DatabaseUrl,
+    Engine, RestoreReport, TerminateRequest,
 };
 use rung_proto::{Code, Failure};
 
@@ -30,7 +34,7 @@ use crate::wire::encode;
 pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result<Exit, Trouble> {
     match command {
         DbCommand::Ls(filter) => {
-            let mut status: Status = client.get("/api/v1/status").await?;
+            let mut status = client.status().await?;
             status
                 .db
                 .retain(|shard| filter.includes(shard.database.rsplit('/').next().unwrap_or("")));
@@ -41,7 +45,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             );
         }
         DbCommand::Show { database } => {
-            let status: Status = client.get("/api/v1/status").await?;
+            let status = client.status().await?;
             let mut shards = status.db;
             let known = names(&shards);
             shards.retain(|shard| shard.database == database);
@@ -113,7 +117,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                 .await?;
         }
         DbCommand::Top => {
-            let top: DatabaseTop = client.get("/api/v1/databases").await?;
+            let top = client.fetch(GetDatabaseTop).await?;
             screen.show(
                 &top,
                 |top| {
@@ -217,17 +221,18 @@ async fn restore(
 ) -> Result<RestoreReport, Trouble> {
     let backup = archive.clone().or(file.clone()).unwrap_or_default();
     archives::ensure(screen, client, database, &backup).await?;
-    let path = format!("/api/v1/databases/{}/", encode(database));
     Ok(match archive {
         Some(dir) => {
             let request = ArchiveRestore { dir: absolute(&dir)?, at };
             archives::lead_here_if_possible(screen, client, database).await?;
-            client.long_change(&format!("{path}restore-archive"), &request).await?
+            client.call(RestoreArchive::new(database), &request).await?
         }
         None => {
             let request = BackupRequest { path: Some(absolute(&file.unwrap_or_default())?) };
-            let action = if keep_roles { "restore-with-roles" } else { "restore" };
-            client.long_change(&format!("{path}{action}"), &request).await?
+            match keep_roles {
+                true => client.call(RestoreWithRoles::new(database), &request).await?,
+                false => client.call(RestoreDatabase::new(database), &request).await?,
+            }
         }
     })
 }
@@ -241,8 +246,10 @@ async fn urls(
         Some(database) => database,
         None => the_only_one(client).await?,
     };
-    let login = login.map(|name| format!("/{}", encode(&name))).unwrap_or_default();
-    client.get(&format!("/api/v1/databases/{}/url{login}", encode(&database))).await
+    match login {
+        Some(login) => client.fetch(GetLoginUrl { database, login }).await,
+        None => client.fetch(GetDatabaseUrl { database }).await,
+    }
 }
 
 /// Where the backup is that is made before a database goes. One that cannot be backed up here
@@ -265,8 +272,7 @@ pub async fn back_up(
     database: &str,
     path: Option<String>,
 ) -> Result<BackupDone, Failure> {
-    let at = format!("/api/v1/databases/{}/backup", encode(database));
-    client.long_change(&at, &BackupRequest { path }).await
+    client.call(BackUpDatabase::new(database), &BackupRequest { path }).await
 }
 
 /// Writes the CA's certificate, and gives a URL by which clients verify with it: of
@@ -317,7 +323,7 @@ pub fn not_there(database: &str, known: &[String]) -> Failure {
 }
 
 async fn the_only_one(client: &Client) -> Result<String, Failure> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let mut known = names(&status.db);
     // The other version of an upgraded database has no clients.
     known.retain(|name| !name.contains('/'));

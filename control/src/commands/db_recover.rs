@@ -1,5 +1,6 @@
 //! New generations of databases, and what is left of the old ones.
 
+use rung_api::endpoints::{GetTail, ListTails, ReplayTail};
 use rung_api::{Change, Tail, TailPage, TailReplayed, TailRequest};
 
 use crate::args::{ConsentOptions, RecoverOptions, TailCommand};
@@ -8,7 +9,6 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::text::{clean, counted};
 use crate::render::time;
-use crate::wire::encode;
 
 impl ConsentOptions {
     pub fn consent(self) -> rung_api::Consent {
@@ -33,8 +33,7 @@ pub async fn recover(
 pub async fn tail(screen: &Screen, client: &Client, command: TailCommand) -> Result<Exit, Trouble> {
     match command {
         TailCommand::Ls { database } => {
-            let path = format!("/api/v1/databases/{}/tails", encode(&database));
-            let tails: Vec<Tail> = client.get(&path).await?;
+            let tails = client.fetch(ListTails::new(&database)).await?;
             screen.show(
                 &tails,
                 |tails| tails.iter().map(|tail| tail.file.clone()).collect(),
@@ -42,13 +41,11 @@ pub async fn tail(screen: &Screen, client: &Client, command: TailCommand) -> Res
             );
         }
         TailCommand::Show { database, file } => {
-            let path = format!("/api/v1/databases/{}/tails/{}", encode(&database), encode(&file));
-            let page: TailPage = client.get(&path).await?;
+            let page = client.fetch(GetTail { database, file }).await?;
             screen.show(&page, |page| vec![page.tail.file.clone()], |page| text(screen, page));
         }
         TailCommand::Replay { database, file } => {
-            let path = format!("/api/v1/databases/{}/tails/replay", encode(&database));
-            let done: TailReplayed = client.long_change(&path, &TailRequest { file }).await?;
+            let done = client.call(ReplayTail::new(&database), &TailRequest { file }).await?;
             screen.show(
                 &done,
                 |done| vec![done.position.clone()],

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use ring::rand::{SecureRandom, SystemRandom};
 use rung_api::EnvName;
+use rung_api::endpoints::ListEnv;
 use rung_bundle::Manifest;
 use rung_proto::{Code, Failure};
 
@@ -63,7 +64,7 @@ pub fn generate(length: u8) -> Result<String, Trouble> {
 }
 
 pub async fn stored(client: &Client, manifest: &Manifest) -> Result<Vec<EnvName>, Failure> {
-    match client.get(&format!("/api/v1/apps/{}/env", manifest.name)).await {
+    match client.fetch(ListEnv::new(&manifest.name)).await {
         Err(failure) if failure.code == Code::NotFound => Ok(Vec::new()),
         result => result,
     }

@@ -3,7 +3,7 @@
 mod check;
 mod import;
 
-use http::Method;
+use rung_api::endpoints::{GetZoneFile, ListZones, ReadDnsText};
 use rung_api::{Change, DnsChange, DnsRead, DnsText, DnsZone};
 use rung_proto::{Code, Failure};
 
@@ -12,14 +12,11 @@ use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::dns;
-use crate::wire::encode;
-
-const DNS: &str = "/api/v1/roles/dns";
 
 pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
         DnsCommand::Ls { domain } => {
-            let mut zones: Vec<DnsZone> = client.get(DNS).await?;
+            let mut zones = client.fetch(ListZones).await?;
             if let Some(domain) = &domain {
                 zones = vec![find(zones, domain)?];
             }
@@ -35,7 +32,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
             return super::secondaries::run(screen, client, command).await;
         }
         DnsCommand::Export { domain } => {
-            let file: String = client.get(&format!("{DNS}/files/{}", encode(&domain))).await?;
+            let file = client.fetch(GetZoneFile::new(&domain)).await?;
             screen.show(&file, |_| vec![domain.clone()], String::clone);
             return Ok(Exit::Done);
         }
@@ -60,7 +57,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DnsCommand) -> Resul
 
 /// Has a node read what was written; nothing is changed by that.
 async fn ask(client: &Client, text: &DnsText) -> Result<DnsRead, Failure> {
-    client.change(Method::POST, &format!("{DNS}/read"), text).await
+    client.call(ReadDnsText, text).await
 }
 
 fn find(zones: Vec<DnsZone>, domain: &str) -> Result<DnsZone, Failure> {

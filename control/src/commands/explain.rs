@@ -1,5 +1,6 @@
 //! Explains codes, operations, nodes, and the number of an app's processes.
 
+use rung_api::endpoints::{GetOperation, ListEvents, ListScaling};
 use rung_api::{Event, Node, NodeState, Operation, Scaling, Status};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
@@ -33,7 +34,7 @@ pub async fn run(
     }
     let client = client()?;
     if let Ok(id) = subject.parse::<u64>() {
-        let operation: Operation = client.get(&format!("/api/v1/operations/{id}")).await?;
+        let operation = client.fetch(GetOperation::new(id)).await?;
         screen.show(
             &operation,
             |operation| vec![operation.id.to_string()],
@@ -44,7 +45,7 @@ pub async fn run(
         );
         return Ok(Exit::Done);
     }
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let Some(node) = status.nodes.iter().find(|node| node.name == subject) else {
         return explain_numbers(screen, &client, subject, &status).await;
     };
@@ -71,7 +72,7 @@ async fn explain_numbers(
     if !is_general && !status.apps.iter().any(|app| subject.split('/').next() == Some(&app.name)) {
         return Err(nothing_called(subject, status).into());
     }
-    let mut groups: Vec<Scaling> = client.get("/api/v1/roles/worker/scaling").await?;
+    let mut groups = client.fetch(ListScaling).await?;
     groups.retain(is_meant);
     if groups.is_empty() {
         let what = match subject {
@@ -141,7 +142,7 @@ fn what_now(operation: &Operation) -> String {
 }
 
 async fn recent_events(client: &Client, node: &str) -> Result<Vec<Event>, Failure> {
-    let mut lines = client.lines::<Event>("/api/v1/events?since=0").await?;
+    let mut lines = client.lines(ListEvents).await?;
     let mut found = std::collections::VecDeque::new();
     while let Some(event) = lines.next().await? {
         if event.node.as_deref() == Some(node) {

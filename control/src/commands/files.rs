@@ -8,11 +8,11 @@ mod sync;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rung_api::BucketInfo;
+use rung_api::endpoints::ListBuckets;
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 
-use self::location::{BUCKETS, Remote, access};
+use self::location::{Remote, access};
 use crate::args::FilesCommand;
 use crate::client::Client;
 use crate::deletion::Deletion;
@@ -103,7 +103,7 @@ pub async fn run(screen: &Screen, client: &Client, command: FilesCommand) -> Res
             usage(screen, &Remote::of_app(client, &location).await?).await?;
         }
         FilesCommand::Du { location: None } => {
-            let all: Vec<BucketInfo> = client.get(BUCKETS).await?;
+            let all = client.fetch(ListBuckets).await?;
             screen.show(
                 &all,
                 |all| all.iter().map(|bucket| bucket.app.clone()).collect(),

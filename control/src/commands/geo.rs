@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use rung_api::endpoints::GetGeoRouting;
 use rung_api::{Change, GeoDatabase, GeoRouting};
 use rung_bundle::Limits;
 use rung_bundle::writer::Writer;
@@ -19,12 +20,11 @@ use crate::render::table::{Cell, Table};
 use crate::render::text::clean;
 use crate::{meter, mutation};
 
-const GEO: &str = "/api/v1/roles/dns/geo";
 /// The largest commercial city databases have a few hundred MB.
 const MAX_FILE_BYTES: u64 = 2 << 30;
 
 pub async fn show(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let geo: GeoRouting = client.get(GEO).await?;
+    let geo = client.fetch(GetGeoRouting).await?;
     let names = |geo: &GeoRouting| geo.locations.keys().cloned().collect();
     screen.show(&geo, names, |geo| {
         let database = geo.database.as_ref().map_or("none".to_owned(), describe);
@@ -41,7 +41,7 @@ pub async fn change(
     change: Change,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    let mut geo: GeoRouting = client.get(GEO).await?;
+    let mut geo = client.fetch(GetGeoRouting).await?;
     match &change {
         Change::SetGeoDatabase { database } => geo.database.clone_from(database),
         Change::LocateDc { dc, location } => {

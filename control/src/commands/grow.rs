@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use rung_api::{Change, ChangeAnswer, ChangeRequest, Shards, Status, TableSpread, TierCapacity};
+use rung_api::endpoints::{GetCapacity, ListShards};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, Shards, TableSpread};
 
 use crate::args::ChangeOptions;
 use crate::client::Client;
@@ -17,11 +18,11 @@ pub async fn run(
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
     let deadline = Deadline::start(options.patience);
-    let status: Status = client.get("/api/v1/status").await?;
-    let tiers: Vec<TierCapacity> = client.get("/api/v1/capacity").await?;
+    let status = client.status().await?;
+    let tiers = client.fetch(GetCapacity).await?;
     let (mut split, mut decisions) = (Vec::new(), Vec::new());
     for name in BTreeSet::from_iter(status.db.into_iter().map(|it| it.database)) {
-        match client.get(&super::shards::path(&name, "")).await {
+        match client.fetch(ListShards::new(&name)).await {
             Ok(shards) if has_shard_key(&shards) => split.push(name),
             Ok(_) => decisions.push(format!(
                 "the database {name} needs a shard key to be split; see `ctl shard advise {name}`"

@@ -1,8 +1,6 @@
 //! `ctl history`.
 
-use std::fmt::Write;
-
-use rung_api::History;
+use rung_api::endpoints::{Endpoint, GetHistory};
 
 use crate::args::{HistoryArguments, LogTime};
 use crate::client::Client;
@@ -21,7 +19,7 @@ pub async fn run(
     client: &Client,
     arguments: &HistoryArguments,
 ) -> Result<Exit, Trouble> {
-    let mut result: History = client.get(&path(arguments, now_ms())).await?;
+    let mut result = client.fetch(GetHistory.with_query(query(arguments, now_ms()))).await?;
     if arguments.app.is_some() && !screen.is_json() {
         // It is the same in every row, and would displace the labels that differ.
         result.series.iter_mut().for_each(|series| drop(series.labels.remove("app")));
@@ -39,7 +37,7 @@ pub async fn run(
     Ok(Exit::Done)
 }
 
-fn path(arguments: &HistoryArguments, now_ms: u64) -> String {
+fn query(arguments: &HistoryArguments, now_ms: u64) -> String {
     let HistoryArguments { metrics, app, node, by, since, until, step } = arguments;
     let (default_metrics, default_by) = match (app, node) {
         (Some(_), _) => (APP_OVERVIEW, "release,process,queue"),
@@ -69,14 +67,8 @@ fn path(arguments: &HistoryArguments, now_ms: u64) -> String {
         ("until", until.as_ref().map(absolute)),
         ("step", step.map(|step| step.as_millis().to_string())),
     ];
-    let (mut path, mut separator) = ("/api/v1/history".to_owned(), '?');
-    for (name, value) in parameters {
-        if let Some(value) = value {
-            let _ = write!(path, "{separator}{name}={}", encode(&value));
-            separator = '&';
-        }
-    }
-    path
+    let pair = |(name, value): (_, Option<String>)| Some(format!("{name}={}", encode(&value?)));
+    Vec::from_iter(parameters.into_iter().filter_map(pair)).join("&")
 }
 
 #[cfg(test)]
@@ -92,7 +84,7 @@ mod tests {
             let Command::History(arguments) = Arguments::parse_from(line.split(' ')).command else {
                 panic!("{line} is another command");
             };
-            path(&arguments, 9_000_000).replace("%2C", ",").replace("/api/v1/history?", "")
+            query(&arguments, 9_000_000).replace("%2C", ",")
         };
         assert_eq!(query("ctl history"), "metrics=requests,error_ratio,latency_p95&by=app");
         assert_eq!(

@@ -1,7 +1,9 @@
 //! Looking: status, top, doctor, audit, the dashboard.
 
-use http::Method;
-use rung_api::{AuditEntry, Finding, SessionLink, Severity, Status, Top, TrafficTop, store_owner};
+use rung_api::endpoints::{
+    CreateSession, Endpoint, GetStatus, GetTop, GetTraffic, ListAudit, ListFindings,
+};
+use rung_api::{Severity, Status, Top, TrafficTop, store_owner};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,7 +29,7 @@ pub async fn status(
         Some(app) => only_app(status, app),
         None => Ok(status),
     };
-    look(screen, client, "/api/v1/status", watch, select, names, people).await
+    look(screen, client, GetStatus, watch, select, names, people).await
 }
 
 /// Retains the app and its stores, the nodes, and the failures and alerts that belong to no app.
@@ -62,7 +64,7 @@ pub async fn top(
     let people = |top: &Top| {
         crate::render::top::page(top, tree, screen.rows(), screen.columns(), screen.color)
     };
-    look(screen, client, "/api/v1/top", watch, Ok, names, people).await
+    look(screen, client, GetTop, watch, Ok, names, people).await
 }
 
 async fn routes(
@@ -75,18 +77,18 @@ async fn routes(
     let pairs = parameters
         .iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
-    let path = format!("/api/v1/routes?{}", Vec::from_iter(pairs).join("&"));
+    let endpoint = GetTraffic.with_query(Vec::from_iter(pairs).join("&"));
     let names = |top: &TrafficTop| top.routes.iter().map(|it| it.route.clone()).collect();
     let people =
         |top: &TrafficTop| crate::render::routes::page(top, screen.columns(), screen.color);
-    look(screen, client, path.trim_end_matches('?'), arguments.watch, Ok, names, people).await
+    look(screen, client, endpoint, arguments.watch, Ok, names, people).await
 }
 
 /// Shows an answer once, or again whenever it changes.
 async fn look<T: Serialize + DeserializeOwned + PartialEq>(
     screen: &Screen,
     client: &Client,
-    path: &str,
+    endpoint: impl Endpoint<Request = (), Response = T> + Clone,
     watch: bool,
     select: impl Fn(T) -> Result<T, Failure>,
     names: impl Fn(&T) -> Vec<String>,
@@ -94,7 +96,7 @@ async fn look<T: Serialize + DeserializeOwned + PartialEq>(
 ) -> Result<Exit, Trouble> {
     let mut last: Option<T> = None;
     loop {
-        let now = select(client.get(path).await?)?;
+        let now = select(client.fetch(endpoint.clone()).await?)?;
         if last.as_ref() != Some(&now) {
             if watch && screen.is_json() {
                 screen.json_line(&now);
@@ -114,7 +116,7 @@ async fn look<T: Serialize + DeserializeOwned + PartialEq>(
 }
 
 pub async fn doctor(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let findings: Vec<Finding> = client.get("/api/v1/doctor").await?;
+    let findings = client.fetch(ListFindings).await?;
     screen.show(
         &findings,
         |findings| findings.iter().map(|finding| finding.check.clone()).collect(),
@@ -124,7 +126,7 @@ pub async fn doctor(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
 }
 
 pub async fn audit(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let entries: Vec<AuditEntry> = client.get("/api/v1/audit").await?;
+    let entries = client.fetch(ListAudit).await?;
     let wide = screen.is_wide();
     screen.show(
         &entries,
@@ -148,7 +150,7 @@ pub async fn audit(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
 }
 
 pub async fn ui(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let link: SessionLink = client.change(Method::POST, "/api/v1/sessions", &()).await?;
+    let link = client.call(CreateSession, &()).await?;
     screen.show(&link, |link| vec![link.url.clone()], |link| format!("{}\n", link.url));
     if screen.terminal {
         let left = time::until(link.expires_ms, now_ms());

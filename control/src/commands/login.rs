@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use rung_api::{Login, OperatorToken};
+use rung_api::OperatorToken;
+use rung_api::endpoints::GetLogin;
 use rung_proto::{Code, Failure};
 use rustix::termios::{self, LocalModes, OptionalActions};
 use serde::Serialize;
@@ -43,7 +44,7 @@ pub async fn login(
     let token = selection.parse_token(&token)?;
     let endpoint = Endpoint::new(&arguments.url, token.clone())?;
     let url = endpoint.to_string();
-    let login: Login = Client::remote(endpoint).get("/api/v1/login").await?;
+    let login = Client::remote(endpoint).fetch(GetLogin).await?;
 
     let mut saved = Contexts::load(&file)?;
     let is_other_cluster = |context: &Context| {

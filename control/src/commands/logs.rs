@@ -1,5 +1,6 @@
 //! `ctl logs`.
 
+use rung_api::endpoints::{Endpoint, ReadLogs, SearchLogs};
 use rung_api::{LogGap, LogLine, LogMatch, LogRecord};
 use rung_proto::format::first_format;
 use rung_proto::{Code, Failure, Role};
@@ -21,8 +22,8 @@ pub async fn run(
 ) -> Result<Exit, Trouble> {
     let wanted = &select_service(wanted.clone());
     let (query, filters) = (base_query(wanted), filters(wanted));
-    let path = format!("/api/v1/logs/search?{query}{filters}");
-    let mut records = match client.lines::<LogRecord>(&path).await {
+    let search = SearchLogs.with_query(format!("{query}{filters}"));
+    let mut records = match client.lines(search).await {
         Ok(records) => records,
         Err(failure) if !lacks_search(&failure) => return Err(failure.into()),
         Err(_) if filters.is_empty() => return run_on_older_node(screen, client, &query).await,
@@ -57,7 +58,7 @@ fn select_service(wanted: LogsArguments) -> LogsArguments {
 }
 
 async fn run_on_older_node(screen: &Screen, client: &Client, query: &str) -> Result<Exit, Trouble> {
-    let mut lines = client.lines::<LogLine>(&format!("/api/v1/logs?{query}")).await?;
+    let mut lines = client.lines(ReadLogs.with_query(query.to_owned())).await?;
     while let Some(line) = lines.next().await? {
         print(screen, line.into());
     }

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use rung_api::endpoints::{CheckMove, ListOperators, MoveDatabase};
 use rung_api::{
-    Change, DatabaseUpgrade, Engine, Finding, MoveDone, MoveRequest, Operators, RestoreReport,
-    Severity, Status,
+    Change, DatabaseUpgrade, Engine, Finding, MoveRequest, RestoreReport, Severity, Status,
 };
 use rung_proto::{Code, Failure};
 
@@ -15,7 +15,6 @@ use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
-use crate::wire::encode;
 
 const ONLINE_FORMAT: u32 = 20;
 /// The operation's own steps time out sooner.
@@ -34,7 +33,7 @@ pub async fn run(
         let failure = Failure::new(Code::Usage, "a database can only be migrated to PostgreSQL");
         return Err(failure.next("run `ctl db move-engine NAME --to postgres`").into());
     }
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let archive = match status.db.iter().find(|shard| shard.database == database) {
         None => {
             let failure = Failure::new(Code::NotFound, format!("there is no database {database}"));
@@ -73,8 +72,7 @@ async fn check(
     database: &str,
     force: bool,
 ) -> Result<(), Failure> {
-    let path = format!("/api/v1/databases/{}/move", encode(database));
-    let findings: Vec<Finding> = client.get(&path).await.unwrap_or_else(|failure| {
+    let findings = client.fetch(CheckMove::new(database)).await.unwrap_or_else(|failure| {
         screen.note(&format!("indexes and connections were not checked: {}", failure.what));
         Vec::new()
     });
@@ -91,7 +89,7 @@ async fn check(
 
 /// Whether some node runs a version that has only the blocking move.
 async fn has_older_nodes(screen: &Screen, client: &Client) -> Result<bool, Failure> {
-    let format = match client.get::<Operators>("/api/v1/operators").await {
+    let format = match client.fetch(ListOperators).await {
         Err(failure) if failure.code == Code::NotFound => 0,
         response => response?.format,
     };
@@ -118,9 +116,7 @@ async fn move_blocking(
     archives::lead_here(screen, client, database).await?;
     let backup = databases::back_up(client, database, None).await?;
     screen.note(&format!("the final backup is {}", backup.path));
-    let path = format!("/api/v1/databases/{}/move", encode(database));
-    let moved: Result<MoveDone, Failure> =
-        client.long_change(&path, &MoveRequest { to: next.clone() }).await;
+    let moved = client.call(MoveDatabase::new(database), &MoveRequest { to: next.clone() }).await;
     let moved = match moved {
         Ok(moved) => moved,
         // The next attempt copies everything once more.
@@ -161,7 +157,7 @@ pub async fn restore(
     if !file.is_some_and(|it| archives::starts_with(it, b"SQLite format 3\0")) {
         return load(database).await;
     }
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let old = status.db.iter().find(|it| it.database == database && it.engine == Engine::Postgres);
     let Some(old) = old else { return load(database).await };
     screen.note(&format!("{database} returns to the embedded engine, which wrote this backup"));

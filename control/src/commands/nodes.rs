@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rung_api::{Change, Rebalance, Status};
+use rung_api::{Change, Rebalance};
 use rung_proto::{Code, Failure, Role};
 
 use crate::args::{Count, NodeCommand, RebalanceSetting, RoleCommand, Scaled};
@@ -25,7 +25,7 @@ pub async fn node(screen: &Screen, client: &Client, command: NodeCommand) -> Res
 }
 
 async fn list(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     screen.show(
         &status.nodes,
         |nodes| nodes.iter().map(|node| node.name.clone()).collect(),

@@ -1,8 +1,8 @@
 //! `ctl operator`.
 
+use rung_api::endpoints::ListOperators;
 use rung_api::{
     Change, ChangeAnswer, ChangeRequest, Grant, Operator, OperatorChange, OperatorToken, Operators,
-    Status,
 };
 use rung_proto::{Code, Failure};
 
@@ -42,7 +42,7 @@ pub async fn run(
 }
 
 async fn list(client: &Client) -> Result<Operators, Failure> {
-    client.get("/api/v1/operators").await.map_err(|failure| match failure.code {
+    client.fetch(ListOperators).await.map_err(|failure| match failure.code {
         Code::NotFound => Failure::new(Code::Precondition, "this node is too old for operators")
             .next("upgrade every node of the cluster"),
         _ => failure,
@@ -120,7 +120,7 @@ async fn undeployed_apps(client: &Client, grant: &Grant) -> Result<Vec<String>, 
     if grant.apps.is_empty() || !grant.domains.is_empty() {
         return Ok(Vec::new());
     }
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let is_deployed = |name: &str| status.apps.iter().any(|it| it.name == name && it.release > 0);
     Ok(grant.apps.iter().filter(|name| !is_deployed(name)).cloned().collect())
 }

@@ -1,9 +1,9 @@
 //! Queues and their jobs.
 
-use rung_api::{
-    JobsRemoved, JobsReplayed, Queue, QueueDeletion, QueueDetail, QueueList, QueueUrl,
-    ReplayRequest, WaitingJobs,
+use rung_api::endpoints::{
+    DeleteQueue, GetQueue, GetQueueUrl, ListJobs, ListQueues, PurgeQueue, ReplayJobs,
 };
+use rung_api::{Queue, QueueDeletion, QueueList, ReplayRequest, WaitingJobs};
 use rung_proto::{Code, Failure};
 
 use crate::args::QueueCommand;
@@ -12,14 +12,11 @@ use crate::output::{Exit, Format, Screen, Trouble, now_ms};
 use crate::render::table::Table;
 use crate::render::text::{clean, counted};
 use crate::render::{databases, queues};
-use crate::wire::encode;
-
-const QUEUES: &str = "/api/v1/roles/queue";
 
 pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Result<Exit, Trouble> {
     match command {
         QueueCommand::Ls(filter) => {
-            let mut list: QueueList = client.get(QUEUES).await?;
+            let mut list = client.fetch(ListQueues).await?;
             list.queues.retain(|queue| filter.includes(&queue.app));
             screen.show(
                 &list,
@@ -29,7 +26,7 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
         }
         QueueCommand::Show { queue } => {
             let queue = find(client, &queue).await?;
-            let detail: QueueDetail = client.get(&path(&queue, "")).await?;
+            let detail = client.fetch(GetQueue::new(&queue.app, &queue.name)).await?;
             screen.show(
                 &detail,
                 |detail| vec![full_name(&detail.queue)],
@@ -54,20 +51,20 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
         }
         QueueCommand::Purge { queue } => {
             let queue = find(client, &queue).await?;
-            let done: JobsRemoved = client.long_change(&path(&queue, "/purge"), &()).await?;
+            let done = client.call(PurgeQueue::new(&queue.app, &queue.name), &()).await?;
             told(screen, &done, format!("purged {}", counted(done.removed, "job")));
         }
         QueueCommand::Delete { queue, if_empty } => {
             let queue = find(client, &queue).await?;
             let wanted = QueueDeletion { if_empty };
-            let done: JobsRemoved = client.long_change(&path(&queue, "/delete"), &wanted).await?;
+            let done = client.call(DeleteQueue::new(&queue.app, &queue.name), &wanted).await?;
             let name = full_name(&queue);
             told(screen, &done, format!("deleted {name} and {}", counted(done.removed, "job")));
         }
         QueueCommand::Replay { queue, jobs } => {
             let queue = find(client, &queue).await?;
             let wanted = ReplayRequest { most: jobs.unwrap_or(queue.ready), all: jobs.is_none() };
-            let done: JobsReplayed = client.long_change(&path(&queue, "/replay"), &wanted).await?;
+            let done = client.call(ReplayJobs::new(&queue.app, &queue.name), &wanted).await?;
             told(screen, &done, format!("replayed {}", counted(done.replayed, "job")));
             if done.kept > 0 {
                 screen.note(&format!(
@@ -77,8 +74,7 @@ pub async fn run(screen: &Screen, client: &Client, command: QueueCommand) -> Res
             }
         }
         QueueCommand::Url { app } => {
-            let path = format!("{QUEUES}/urls/{}", encode(&app));
-            let url: QueueUrl = client.get(&path).await?;
+            let url = client.fetch(GetQueueUrl::new(&app)).await?;
             screen.show(&url, |url| vec![url.url.clone()], |url| format!("{}\n", url.url));
         }
     }
@@ -101,18 +97,14 @@ fn full_name(queue: &Queue) -> String {
     format!("{}/{}", queue.app, queue.name)
 }
 
-fn path(queue: &Queue, more: &str) -> String {
-    format!("{QUEUES}/queues/{}/{}{more}", encode(&queue.app), encode(&queue.name))
-}
-
 async fn waiting(client: &Client, queue: &str, jobs: u16) -> Result<WaitingJobs, Trouble> {
     let queue = find(client, queue).await?;
-    Ok(client.get(&path(&queue, &format!("/jobs/{jobs}"))).await?)
+    Ok(client.fetch(ListJobs::new(&queue.app, &queue.name, jobs)).await?)
 }
 
 /// The queue that somebody means by `APP/QUEUE`, or by `QUEUE` alone.
 async fn find(client: &Client, wanted: &str) -> Result<Queue, Trouble> {
-    let QueueList { queues } = client.get(QUEUES).await?;
+    let QueueList { queues } = client.fetch(ListQueues).await?;
     Ok(choose(queues, wanted)?)
 }
 

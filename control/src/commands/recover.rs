@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use rung_api::{Change, ChangeRequest, ClusterRecovered, RecoverRequest, Status};
+use rung_api::endpoints::RecoverCluster;
+use rung_api::{Change, ChangeRequest, ClusterRecovered, RecoverRequest};
 use rung_proto::{Code, Failure};
 
 use super::data_centers::wait_until_judged;
@@ -68,7 +69,7 @@ pub async fn stores(
         match mutation::send(screen, client, &request, deadline).await {
             Err(failure) if failure.code == Code::Unreachable && began.elapsed() < timeout => {
                 // The code is the same if the connected node itself is down.
-                client.get::<Status>("/api/v1/status").await?;
+                client.status().await?;
                 if shown != failure.what {
                     shown = failure.what;
                     screen.note(&format!("waiting: {}", clean(&shown)));
@@ -86,7 +87,7 @@ async fn recover_control(
 ) -> Result<ClusterRecovered, Failure> {
     let request =
         RecoverRequest { consent: consent.consent(), requested_by: mutation::requested_by() };
-    client.long_change("/api/v1/recover", &request).await
+    client.call(RecoverCluster, &request).await
 }
 
 fn describe(ClusterRecovered { generation, node, entry, term }: &ClusterRecovered) -> String {

@@ -2,21 +2,18 @@
 
 mod copy;
 
-use rung_api::{RedisInfo, RedisUrl};
+use rung_api::endpoints::{GetRedisUrl, ListRedis};
 use rung_proto::{Code, Failure};
 
 use crate::args::{AppFilter, RedisCommand};
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::redis;
-use crate::wire::encode;
-
-const REDIS: &str = "/api/v1/roles/redis";
 
 pub async fn run(screen: &Screen, client: &Client, command: RedisCommand) -> Result<Exit, Trouble> {
     match command {
         RedisCommand::Ls(AppFilter { app }) | RedisCommand::Show { app } => {
-            let mut all: Vec<RedisInfo> = client.get(REDIS).await?;
+            let mut all = client.fetch(ListRedis).await?;
             if let Some(app) = app {
                 all.retain(|info| info.app == app);
                 if all.is_empty() {
@@ -34,7 +31,7 @@ pub async fn run(screen: &Screen, client: &Client, command: RedisCommand) -> Res
             return Ok(Box::pin(copy::run(screen, client, arguments)).await?);
         }
         RedisCommand::Url { app } => {
-            let url: RedisUrl = client.get(&format!("{REDIS}/{}/url", encode(&app))).await?;
+            let url = client.fetch(GetRedisUrl::new(&app)).await?;
             screen.show(&url, |url| vec![url.url.clone()], |url| format!("{}\n", url.url));
         }
     }

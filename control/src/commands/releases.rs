@@ -4,20 +4,19 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rung_api::endpoints::GetReleaseHistory;
 use rung_api::{ReleaseOutcome, ReleaseSummary};
 
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::time;
-use crate::wire::encode;
 
 const GIT_TIMEOUT: Duration = Duration::from_secs(5);
 const DIRTY: &str = "-dirty";
 
 pub async fn list(screen: &Screen, client: &Client, app: &str) -> Result<Exit, Trouble> {
-    let path = format!("/api/v1/roles/web/releases/{}/history", encode(app));
-    let releases: Vec<ReleaseSummary> = client.get(&path).await?;
+    let releases = client.fetch(GetReleaseHistory::new(app)).await?;
     screen.show(
         &releases,
         |releases| releases.iter().map(|release| release.number.to_string()).collect(),

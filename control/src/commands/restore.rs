@@ -1,6 +1,7 @@
 //! `ctl backup restore`.
 
-use rung_api::{AppRestoreRequest, ArchiveMoment, BackupStatus, ChangeAnswer};
+use rung_api::endpoints::{GetBackupStatus, RestoreApp};
+use rung_api::{AppRestoreRequest, ArchiveMoment, ChangeAnswer};
 use rung_proto::{Code, Failure};
 
 use crate::args::RestoreArguments;
@@ -10,8 +11,6 @@ use crate::deletion::Deletion;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::clean;
-
-const PATH: &str = "/api/v1/roles/control/backup/restore";
 
 pub async fn run(
     screen: &Screen,
@@ -43,13 +42,13 @@ pub async fn run(
         dry_run: args.dry_run,
         requested_by: mutation::requested_by(),
     };
-    let answer: ChangeAnswer = client.long_change(PATH, &request).await?;
+    let answer = client.call(RestoreApp, &request).await?;
     if request.dry_run {
         return Ok(show_plan(screen, &answer));
     }
     let exit = mutation::conclude(screen, client, answer, Deadline::start(args.patience)).await?;
     let name = request.name.unwrap_or(request.app);
-    let status = client.get::<BackupStatus>("/api/v1/roles/control/backup").await;
+    let status = client.fetch(GetBackupStatus).await;
     if status.is_ok_and(|status| status.paused.contains(&name)) {
         screen.note(&format!("`ctl backup resume {name}` starts its workers and cron jobs"));
     }

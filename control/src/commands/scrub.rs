@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use rung_api::ScrubRequested;
+use rung_api::endpoints::ScrubDatabase;
 use rung_api::soft::ScrubStatus;
-use rung_api::{ScrubRequested, ScrubStarted, Status};
 use rung_proto::{Code, Failure};
 
 use crate::args::Patience;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
-use crate::wire::encode;
 
 const LOOK: Duration = Duration::from_millis(300);
 
@@ -23,13 +23,12 @@ pub async fn run(
     patience: Patience,
 ) -> Result<Exit, Trouble> {
     let until = Instant::now() + patience.timeout();
-    let path = format!("/api/v1/databases/{}/scrub", encode(database));
     let request = ScrubRequested { bytes_per_second: Some(rate << 20) };
-    let started: ScrubStarted = client.long_change(&path, &request).await?;
+    let started = client.call(ScrubDatabase::new(database), &request).await?;
     let mut by_shard = BTreeMap::new();
     let ended = loop {
         tokio::time::sleep(LOOK).await;
-        let status: Result<Status, Failure> = client.get("/api/v1/status").await;
+        let status = client.status().await;
         let shards = status.map(|status| status.db).unwrap_or_default();
         let scrubs = shards.into_iter().filter(|shard| shard.database == database);
         let scrubs = scrubs.filter_map(|shard| Some((shard.shard, shard.scrub?)));

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rung_api::{
-    Change, ChangeAnswer, ChangeRequest, DnsZone, Secondary, SecondaryChange, TsigSecret,
-};
+use rung_api::endpoints::{ListSecondaries, ListZones};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, Secondary, SecondaryChange, TsigSecret};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 
@@ -35,7 +34,7 @@ pub async fn run(
     match command {
         SecondaryCommand::Add(arguments) => add(screen, client, arguments).await,
         SecondaryCommand::Ls => {
-            let all: Vec<Secondary> = client.get("/api/v1/roles/dns/secondaries").await?;
+            let all = client.fetch(ListSecondaries).await?;
             let names = |all: &Vec<Secondary>| all.iter().map(|it| it.name.clone()).collect();
             screen.show(&all, names, |all| screen.table(&table(all)));
             Ok(Exit::Done)
@@ -53,7 +52,7 @@ async fn add(screen: &Screen, client: &Client, arguments: AddSecondary) -> Resul
         Some(file) => read_secret(file)?,
         None => algorithm.generate_secret(),
     };
-    let zones: Vec<DnsZone> = client.get("/api/v1/roles/dns").await?;
+    let zones = client.fetch(ListZones).await?;
     for domain in arguments.domains.iter().filter(|it| zones.iter().all(|z| z.domain != **it)) {
         screen.note(&format!("warning: {} is not a domain of this cluster", clean(domain)));
     }

@@ -1,9 +1,11 @@
 //! Databases whose rows are spread over shards.
 
-use http::Method;
+use rung_api::endpoints::{
+    GetShardAdvice, ListHotShardKeys, ListShards, LocateShardKey, RehearseSharding, SetShardKey,
+};
 use rung_api::{
-    Change, ChangeAnswer, ChangeRequest, Engine, HotShardKeys, KeyPlace, KeyRequest, ShardAdvice,
-    ShardChange, ShardRehearsal, Shards, Status, TableSpread, TableSpreadRequest,
+    Change, ChangeAnswer, ChangeRequest, Engine, HotShardKeys, KeyPlace, KeyRequest, ShardChange,
+    Shards, TableSpread, TableSpreadRequest,
 };
 use rung_proto::{Code, Failure};
 
@@ -13,19 +15,14 @@ use crate::deadline::Deadline;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::shards;
-use crate::wire::encode;
-
-pub(super) fn path(database: &str, what: &str) -> String {
-    format!("/api/v1/databases/{}/shards{what}", encode(database))
-}
 
 pub async fn run(screen: &Screen, client: &Client, command: ShardCommand) -> Result<Exit, Trouble> {
     let (database, change, options) = match command {
         ShardCommand::Ls { database } => {
-            return show(screen, &client.get(&path(&database, "")).await?);
+            return show(screen, &client.fetch(ListShards::new(&database)).await?);
         }
         ShardCommand::Advise { database } => {
-            let advice: ShardAdvice = client.get(&path(&database, "/advice")).await?;
+            let advice = client.fetch(GetShardAdvice::new(&database)).await?;
             let name = |table: &TableSpreadRequest| table.table.clone();
             screen.show(
                 &advice,
@@ -37,7 +34,7 @@ pub async fn run(screen: &Screen, client: &Client, command: ShardCommand) -> Res
             return Ok(Exit::Done);
         }
         ShardCommand::Hot { database } => {
-            let hot: HotShardKeys = client.get(&path(&database, "/hot")).await?;
+            let hot = client.fetch(ListHotShardKeys::new(&database)).await?;
             let names = |hot: &HotShardKeys| hot.keys.iter().map(|it| it.key.clone()).collect();
             screen.show(&hot, names, |hot| shards::hot(screen, hot));
             return Ok(Exit::Done);
@@ -81,7 +78,7 @@ pub async fn run(screen: &Screen, client: &Client, command: ShardCommand) -> Res
 }
 
 async fn is_postgres(client: &Client, database: &str) -> Result<bool, Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     Ok(status.db.iter().any(|it| it.database == database && it.engine == Engine::Postgres))
 }
 
@@ -92,7 +89,7 @@ async fn locate(
     key: String,
 ) -> Result<KeyPlace, Trouble> {
     let request = KeyRequest { table, key };
-    Ok(client.change(Method::POST, &path(database, "/locate"), &request).await?)
+    Ok(client.call(LocateShardKey::new(database), &request).await?)
 }
 
 async fn spread(
@@ -110,7 +107,7 @@ async fn spread(
         let next = format!("`ctl shard advise {database}` shows the effects of shard keys");
         return Err(Failure::new(Code::Usage, what).next(next).into());
     }
-    show(screen, &client.change(Method::POST, &path(&database, "/tables"), &request).await?)
+    show(screen, &client.call(SetShardKey::new(&database), &request).await?)
 }
 
 /// Changes how tables are distributed. A dry run and an undo first show the effects on the app.
@@ -121,7 +118,7 @@ async fn convert(
     change: ShardChange,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    let path = path(&database, "/rehearse");
+    let rehearse = RehearseSharding::new(&database);
     let whole = Change::Shards { database, change: change.clone() };
     if !options.dry_run && change != ShardChange::Undo {
         return mutation::run(screen, client, whole, options).await;
@@ -130,7 +127,7 @@ async fn convert(
     let request = ChangeRequest { dry_run: true, if_index, ..mutation::request(whole.clone()) };
     let plan = mutation::send(screen, client, &request, deadline).await?;
     if matches!(plan, ChangeAnswer::Plan { .. }) {
-        let rehearsal: ShardRehearsal = client.long_change(&path, &change).await?;
+        let rehearsal = client.call(rehearse, &change).await?;
         let text = shards::rehearsal(&rehearsal, change == ShardChange::Undo);
         if !options.dry_run {
             text.lines().for_each(|line| screen.note(line));

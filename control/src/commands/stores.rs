@@ -1,5 +1,6 @@
 //! `ctl volume` and `ctl top --stores`.
 
+use rung_api::endpoints::ListStores;
 use rung_api::{Change, StoreInfo};
 use rung_proto::{Code, Failure};
 
@@ -11,10 +12,8 @@ use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
 use crate::render::text::{bytes, clean, words};
 
-const STORES: &str = "/api/v1/roles/web/stores";
-
 pub async fn list(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
-    let all: Vec<StoreInfo> = client.get(STORES).await?;
+    let all = client.fetch(ListStores).await?;
     screen.show(
         &all,
         |all| all.iter().map(|it| it.name.clone()).collect(),
@@ -37,7 +36,7 @@ pub async fn volume(
             return mutation::run(screen, client, change, &options).await;
         }
     };
-    let mut all: Vec<StoreInfo> = client.get(STORES).await?;
+    let mut all = client.fetch(ListStores).await?;
     all.retain(|it| it.name.starts_with("volume/") && filter.includes(&it.app));
     let table = screen.table(&table(&all));
     match (app, all.first()) {

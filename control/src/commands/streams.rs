@@ -1,6 +1,6 @@
 //! `ctl events`.
 
-use rung_api::Event;
+use rung_api::endpoints::{Endpoint, ListEvents};
 
 use crate::args::{EventsArguments, LogTime, Since};
 use crate::client::Client;
@@ -20,7 +20,7 @@ pub async fn events(
         }
     };
     let mut lines =
-        client.lines::<Event>(&format!("/api/v1/events?since={since}&follow={watch}")).await?;
+        client.lines(ListEvents.with_query(format!("since={since}&follow={watch}"))).await?;
     while let Some(event) = lines.next().await? {
         let about = event.app.as_ref().unwrap_or(&event.message);
         if u128::from(event.at_ms) < since_ms || !filter.is_named_in(about) {

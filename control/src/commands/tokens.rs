@@ -1,7 +1,7 @@
 //! Join tokens.
 
-use http::Method;
-use rung_api::{Token, TokenCreated, TokenRequest};
+use rung_api::endpoints::{CreateToken, ListTokens, RevokeToken};
+use rung_api::{Token, TokenRequest};
 
 use crate::args::TokenCommand;
 use crate::client::Client;
@@ -10,7 +10,6 @@ use crate::output::{Exit, Screen, Trouble, now_ms};
 use crate::render::table::Table;
 use crate::render::text::counted;
 use crate::render::time;
-use crate::wire::encode;
 
 pub async fn run(screen: &Screen, client: &Client, command: TokenCommand) -> Result<Exit, Trouble> {
     match command {
@@ -20,8 +19,7 @@ pub async fn run(screen: &Screen, client: &Client, command: TokenCommand) -> Res
                 uses,
                 requested_by: mutation::requested_by(),
             };
-            let created: TokenCreated =
-                client.change(Method::POST, "/api/v1/tokens", &request).await?;
+            let created = client.call(CreateToken, &request).await?;
             // Nothing but the token, so that it can be written to a file.
             screen.show(
                 &created,
@@ -35,7 +33,7 @@ pub async fn run(screen: &Screen, client: &Client, command: TokenCommand) -> Res
             ));
         }
         TokenCommand::Ls => {
-            let tokens: Vec<Token> = client.get("/api/v1/tokens").await?;
+            let tokens = client.fetch(ListTokens).await?;
             screen.show(
                 &tokens,
                 |tokens| tokens.iter().map(|token| token.id.clone()).collect(),
@@ -43,8 +41,7 @@ pub async fn run(screen: &Screen, client: &Client, command: TokenCommand) -> Res
             );
         }
         TokenCommand::Revoke { id } => {
-            let path = format!("/api/v1/tokens/{}", encode(&id));
-            let token: Token = client.change(Method::DELETE, &path, &()).await?;
+            let token = client.call(RevokeToken::new(&id), &()).await?;
             screen.show(
                 &token,
                 |token| vec![token.id.clone()],

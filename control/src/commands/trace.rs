@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use rung_api::{NameAnswer, TraceStep, Visit};
+use rung_api::endpoints::{GetTrace, ResolveHost, VisitApp};
+use rung_api::{TraceStep, Visit};
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure, Role};
 use serde::Serialize;
@@ -11,7 +12,6 @@ use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::milliseconds;
 use crate::render::trace;
-use crate::wire::encode;
 
 /// A load balancer tells of a request just after its client has the response.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -50,17 +50,15 @@ pub async fn run(screen: &Screen, client: &Client, what: &str) -> Result<Exit, T
 }
 
 async fn steps(client: &Client, trace: TraceId) -> Result<Vec<TraceStep>, Failure> {
-    client.get(&format!("/api/v1/traces/{trace}")).await
+    client.fetch(GetTrace::new(trace)).await
 }
 
 /// Does what a browser does: asks for the address, then for the page.
 async fn visit(screen: &Screen, client: &Client, url: &str) -> Result<Life, Failure> {
     let (host, path) = parts(url)?;
-    let name: NameAnswer =
-        client.get(&format!("/api/v1/roles/dns/addresses/{}", encode(host))).await?;
+    let name = client.fetch(ResolveHost::new(host)).await?;
     let to = name.addresses.first().map(ToString::to_string).unwrap_or_default();
-    let request = [&*to, host, path].map(encode).join("/");
-    let visit: Visit = client.get(&format!("/api/v1/roles/lb/visits/{request}")).await?;
+    let visit = client.fetch(VisitApp::new(to, host, path)).await?;
     let until = Instant::now() + PATIENCE;
     let mut steps = steps(client, visit.trace).await?;
     while !steps.iter().any(|step| step.role == Role::Lb) && Instant::now() < until {

@@ -1,14 +1,15 @@
 //! Warnings about names that match nothing. They are no errors, because variables and silences may
 //! precede their subject. A failed lookup causes no warning.
 
-use rung_api::{Certificates, CronJob, QueueList, Status};
+use rung_api::QueueList;
+use rung_api::endpoints::{ListCertificates, ListCronJobs, ListQueues};
 use rung_proto::Failure;
 
 use crate::client::Client;
 use crate::output::Screen;
 
 pub async fn warn_if_not_deployed(screen: &Screen, client: &Client, app: &str) {
-    let Ok(status) = client.get::<Status>("/api/v1/status").await else { return };
+    let Ok(status) = client.status().await else { return };
     if !status.apps.iter().any(|it| it.name == app && it.release > 0) {
         screen.note(&format!(
             "warning: no app named {app} is deployed, so no process uses these variables\n  \
@@ -27,7 +28,7 @@ pub async fn warn_if_unknown_subject(screen: &Screen, client: &Client, subject: 
 }
 
 async fn is_alert_subject(client: &Client, subject: &str) -> Result<bool, Failure> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     let find_app = |name: &str| status.apps.iter().find(|it| it.name == name && it.release > 0);
     let is_node = |name: &str| status.nodes.iter().any(|node| node.name == name);
     let is_dc = |name: &str| status.nodes.iter().any(|node| node.dc == name);
@@ -44,7 +45,7 @@ async fn is_alert_subject(client: &Client, subject: &str) -> Result<bool, Failur
         if !subject.contains('.') {
             return Ok(false);
         }
-        let certificates: Certificates = client.get("/api/v1/roles/lb/certificates").await?;
+        let certificates = client.fetch(ListCertificates).await?;
         return Ok(certificates.domains.iter().any(|it| it.domain == subject));
     };
     let is_store = ["queue", "redis", "files"].contains(&owner) && find_app(name).is_some();
@@ -55,8 +56,8 @@ async fn is_alert_subject(client: &Client, subject: &str) -> Result<bool, Failur
     if app.workers.iter().any(|worker| worker.name == name) {
         return Ok(true);
     }
-    let jobs: Vec<CronJob> = client.get("/api/v1/roles/web/cron").await?;
-    let QueueList { queues } = client.get("/api/v1/roles/queue").await?;
+    let jobs = client.fetch(ListCronJobs).await?;
+    let QueueList { queues } = client.fetch(ListQueues).await?;
     Ok(jobs.iter().any(|job| job.app == owner && job.name == name)
         || queues.iter().any(|queue| queue.app == owner && queue.name == name))
 }

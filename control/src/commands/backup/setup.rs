@@ -5,12 +5,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use rung_api::{BackupChange, BackupClaim, BackupSetup, BackupStatus, BackupTarget, Change};
+use rung_api::endpoints::{ClaimBackupTarget, GetBackupStatus};
+use rung_api::{BackupChange, BackupSetup, BackupTarget, Change};
 use rung_backup_setup::{Credentials, RecoveryKey, parse_credentials, parse_target};
 use rung_proto::{Code, Failure};
 use rung_system::durable;
 
-use super::{PATH, millis};
+use super::millis;
 use crate::args::SetupArguments;
 use crate::client::Client;
 use crate::deadline::Deadline;
@@ -26,7 +27,7 @@ pub async fn run(screen: &Screen, client: &Client, args: SetupArguments) -> Resu
     let credentials = credentials(&target, args.credentials_file.as_deref())?;
     let existing = args.key.as_deref().or(args.key_out.as_deref().filter(|path| path.exists()));
     let key = existing.map_or_else(|| Ok(RecoveryKey::generate()), read_key)?;
-    let current: BackupStatus = client.get(PATH).await?;
+    let current = client.fetch(GetBackupStatus).await?;
     let current_ms = current.target.map_or(DEFAULT_KEEP_MS, |_| current.keep_ms);
     let setup = BackupSetup {
         target,
@@ -53,7 +54,7 @@ pub async fn run(screen: &Screen, client: &Client, args: SetupArguments) -> Resu
     }
     // Without --keep, the node refuses a target whose earlier backups a default could delete.
     let claim = BackupSetup { keep_ms: args.keep.map_or(0, millis), ..setup };
-    let claimed: BackupClaim = client.long_change(&format!("{PATH}/claim"), &claim).await?;
+    let claimed = client.call(ClaimBackupTarget, &claim).await?;
     if claimed.deletes_denied {
         screen.note(
             "warning: these credentials cannot delete, so expired backups stay in the target",

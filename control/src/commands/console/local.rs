@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 
+use rung_api::endpoints::GetStoreVariables;
 use rung_proto::{Code, Failure, Role};
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use tokio::process::{Child, Command};
@@ -14,7 +15,6 @@ use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::clean;
 use crate::tunnel::Tunnel;
-use crate::wire::encode;
 
 const STORES: [Role; 5] = [Role::Db, Role::Redis, Role::Cache, Role::Queue, Role::Files];
 
@@ -31,8 +31,7 @@ pub async fn run(
         addresses.insert(role, tunnel.address);
         tunnels.spawn(tunnel.serve());
     }
-    let path = format!("/api/v1/roles/web/variables/{}", encode(app));
-    let variables: BTreeMap<String, String> = client.query(&path, &addresses).await?;
+    let variables = client.call(GetStoreVariables::new(app), &addresses).await?;
     let mut signals = Signals::catch()
         .map_err(|error| Trouble::internal("signals cannot be forwarded", error))?;
     let program = argv.first().map_or("", String::as_str);

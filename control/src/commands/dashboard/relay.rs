@@ -7,6 +7,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTI
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use rung_api::endpoints::{PREFIX, SubmitChange};
 use rung_api::{ChangeAnswer, ChangeRequest};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
@@ -61,7 +62,7 @@ impl Relay {
 
     async fn forward(&self, request: Request<Incoming>) -> Result<Response<Bytes>, Failure> {
         let (head, body) = request.into_parts();
-        let path = head.uri.path().strip_prefix("/api/v1/").ok_or_else(not_relayed)?;
+        let path = head.uri.path().strip_prefix(PREFIX).ok_or_else(not_relayed)?;
         match (head.method.as_str(), path) {
             ("GET", "login") if !self.client.is_remote() => {
                 let grant = json!({ "role": "admin", "apps": [] });
@@ -90,7 +91,7 @@ impl Relay {
             return Err(not_relayed());
         }
         let request = ChangeRequest { dry_run, if_index, ..mutation::request(change) };
-        self.client.change(Method::POST, "/api/v1/operations", &request).await
+        self.client.call(SubmitChange, &request).await
     }
 }
 

@@ -6,10 +6,11 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use rung_api::endpoints::{GetImport, PlanImport, SubmitImport};
 use rung_api::import::{
     ImportOptions, ImportPhase as Phase, ImportPlan, ImportRequest, ImportStatus,
 };
-use rung_api::{Change, Engine, Severity, Status};
+use rung_api::{Change, Engine, Severity};
 use rung_proto::{Code, Failure};
 
 use crate::args::{ChangeOptions, DbImportArguments, Patience};
@@ -20,7 +21,6 @@ use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
 use crate::render::time;
-use crate::wire::encode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,14 +34,13 @@ pub async fn run(
     arguments: DbImportArguments,
 ) -> Result<Exit, Trouble> {
     let database = &arguments.database;
-    let path = format!("/api/v1/roles/db/{}/import", encode(database));
     if arguments.status {
-        let status: ImportStatus = client.get(&path).await?;
+        let status = client.fetch(GetImport::new(database)).await?;
         show(screen, database, &status);
         return Ok(if status.problem.is_some() { Exit::Failed } else { Exit::Done });
     }
     let request = request(screen, &arguments).await?;
-    let plan: ImportPlan = client.long_change(&format!("{path}/plan"), &request).await?;
+    let plan = client.call(PlanImport::new(database), &request).await?;
     if arguments.dry_run && screen.is_json() {
         screen.json(&plan);
     }
@@ -59,9 +58,9 @@ pub async fn run(
             return Ok(exit);
         }
     }
-    let mut status: ImportStatus = client.long_change(&path, &request).await?;
+    let mut status = client.call(SubmitImport::new(database), &request).await?;
     let has_ended = tokio::select! {
-        has_ended = wait(screen, client, &path, &mut status) => has_ended,
+        has_ended = wait(screen, client, database, &mut status) => has_ended,
         () = tokio::time::sleep(arguments.timeout.unwrap_or(Duration::MAX)) => false,
         () = mutation::interrupted() => false,
     };
@@ -155,7 +154,7 @@ async fn create(
     database: &str,
     plan: &ImportPlan,
 ) -> Result<Exit, Trouble> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.status().await?;
     if status.db.iter().any(|shard| shard.database == database) {
         return Ok(Exit::Done);
     }
@@ -170,7 +169,7 @@ async fn create(
 }
 
 /// Updates `status` until the import follows or has ended. Returns false if it stalls.
-async fn wait(screen: &Screen, client: &Client, path: &str, status: &mut ImportStatus) -> bool {
+async fn wait(screen: &Screen, client: &Client, database: &str, status: &mut ImportStatus) -> bool {
     let (mut healthy_at, mut shown_at, mut shown) = (Instant::now(), Instant::now(), None);
     let is_observed = |status: &ImportStatus| {
         status.problem.is_some()
@@ -187,7 +186,7 @@ async fn wait(screen: &Screen, client: &Client, path: &str, status: &mut ImportS
             return false;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        let response = client.get::<ImportStatus>(path).await;
+        let response = client.fetch(GetImport::new(database)).await;
         if let Some(new) = response.ok().filter(|it| it.step >= status.step) {
             if new.problem.is_none() && new.progress.is_some() {
                 healthy_at = Instant::now();

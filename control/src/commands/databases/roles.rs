@@ -1,13 +1,13 @@
 //! `ctl db login` and `ctl db role`.
 
-use rung_api::{Change, DatabaseRole, RoleAccess, RoleChange};
+use rung_api::endpoints::ListDatabaseRoles;
+use rung_api::{Change, RoleAccess, RoleChange};
 
 use crate::args::{DbLoginCommand, DbRoleCommand, DbRoleName, NewDbRole};
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::table::Table;
-use crate::wire::encode;
 
 pub async fn login(
     screen: &Screen,
@@ -69,8 +69,7 @@ async fn list(
     database: &str,
     only_logins: bool,
 ) -> Result<Exit, Trouble> {
-    let path = format!("/api/v1/databases/{}/roles", encode(database));
-    let mut roles: Vec<DatabaseRole> = client.get(&path).await?;
+    let mut roles = client.fetch(ListDatabaseRoles::new(database)).await?;
     roles.retain(|role| role.login || !only_logins);
     let mut table = Table::new(&["NAME", "LOGIN", "ACCESS", "INHERITS", "MEMBER OF"]);
     let word = |is_true| if is_true { "yes" } else { "no" };

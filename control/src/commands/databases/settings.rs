@@ -1,13 +1,13 @@
 //! `ctl db set` and `ctl db settings`.
 
-use rung_api::{Change, DatabaseSetting};
+use rung_api::Change;
+use rung_api::endpoints::ListDatabaseSettings;
 
 use crate::args::ChangeOptions;
 use crate::client::Client;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::databases;
-use crate::wire::encode;
 
 pub async fn change(
     screen: &Screen,
@@ -27,8 +27,7 @@ pub async fn list(
     database: &str,
     all: bool,
 ) -> Result<(), Trouble> {
-    let path = format!("/api/v1/databases/{}/settings", encode(database));
-    let mut settings: Vec<DatabaseSetting> = client.get(&path).await?;
+    let mut settings = client.fetch(ListDatabaseSettings::new(database)).await?;
     settings.retain(|setting| all || setting.value.is_some());
     screen.show(
         &settings,

@@ -1,12 +1,12 @@
 //! `ctl db terminate`.
 
+use rung_api::endpoints::TerminateSession;
 use rung_api::{SqlSession, TerminateRequest};
 use rung_proto::Failure;
 
 use crate::client::Client;
 use crate::output::Screen;
 use crate::render::databases;
-use crate::wire::encode;
 
 pub async fn run(
     screen: &Screen,
@@ -14,8 +14,7 @@ pub async fn run(
     database: &str,
     request: &TerminateRequest,
 ) -> Result<(), Failure> {
-    let path = format!("/api/v1/databases/{}/terminate", encode(database));
-    let session: SqlSession = client.long_change(&path, request).await?;
+    let session = client.call(TerminateSession::new(database), request).await?;
     let table = |it: &SqlSession| screen.table(&databases::sessions(std::slice::from_ref(it)));
     screen.show(&session, |it| vec![it.pid.to_string()], table);
     let verb = if request.dry_run { "would be" } else { "was" };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rung_api::Scaling;
+use rung_api::endpoints::ListScaling;
 
 use crate::client::Client;
 use crate::output::Screen;
@@ -16,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub async fn warn(screen: &Screen, client: &Client, app: &str) {
     let mut groups: Vec<Scaling> = Vec::new();
     let poll = async {
-        while let Ok(all) = client.get("/api/v1/roles/worker/scaling").await {
+        while let Ok(all) = client.fetch(ListScaling).await {
             groups = all;
             groups.retain(|group| group.app == app);
             if !groups.iter().any(|group| group.awaits_sample) {

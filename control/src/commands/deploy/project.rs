@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use rung_api::Status;
 use rung_bundle::{Manifest, ManifestError, manifest};
 use rung_proto::{Code, Failure};
 
@@ -128,7 +127,7 @@ async fn share(
     set: &mut Variables,
 ) -> Result<Option<PathBuf>, Trouble> {
     let Some(first) = apps.first().filter(|_| !shared.is_empty()) else { return Ok(None) };
-    let cluster = client.get::<Status>("/api/v1/status").await?.cluster.id;
+    let cluster = client.status().await?.cluster.id;
     let path = contexts::path()
         .map(|it| it.with_file_name(format!("{cluster}-{}.env", first.manifest.name)));
     let saved = path.as_deref().filter(|it| it.exists()).map(|it| env_file::read(it, &[]));

@@ -2,16 +2,19 @@
 
 use std::net::SocketAddr;
 
+use rung_api::endpoints::{
+    CheckDsRecord, CheckDsRecordAt, CheckPublished, CheckPublishedAt, CheckZone,
+    ListProviderRecords, ListZones,
+};
 use rung_api::{DnsRecord, DnsZone, Finding, Severity};
 use rung_proto::{Code, Failure};
 use serde::Serialize;
 
-use super::{DNS, find};
+use super::find;
 use crate::client::Client;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::dns;
 use crate::render::text::clean;
-use crate::wire::encode;
 
 #[derive(Serialize)]
 struct Report {
@@ -29,7 +32,7 @@ pub async fn run(
     resolver: Option<SocketAddr>,
     offline: bool,
 ) -> Result<Exit, Trouble> {
-    let zones: Vec<DnsZone> = client.get(DNS).await?;
+    let zones = client.fetch(ListZones).await?;
     let zone = find(zones.clone(), domain)?;
     let findings = match findings(client, &zone.domain, resolver, offline).await {
         Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage) => {
@@ -38,8 +41,8 @@ pub async fn run(
         }
         result => result?,
     };
-    let path = format!("{DNS}/provider/{}", encode(&zone.domain));
-    let provider_records = if_supported(client.get(&path).await)?;
+    let provider_records =
+        if_supported(client.fetch(ListProviderRecords::new(&zone.domain)).await)?;
     screen.show(
         &Report { zone, provider_records, findings },
         |report| vec![report.zone.domain.clone()],
@@ -59,13 +62,16 @@ async fn findings(
     resolver: Option<SocketAddr>,
     offline: bool,
 ) -> Result<Vec<Finding>, Failure> {
-    let domain = encode(domain);
-    let mut findings: Vec<Finding> = client.get(&format!("{DNS}/check/{domain}")).await?;
+    let mut findings = client.fetch(CheckZone::new(domain)).await?;
     if !offline {
-        let resolver = resolver.map(|address| format!("/{}", encode(&address.to_string())));
-        let query = format!("{domain}{}", resolver.unwrap_or_default());
-        findings.push(client.get(&format!("{DNS}/ds/{query}")).await?);
-        findings.append(&mut if_supported(client.get(&format!("{DNS}/published/{query}")).await)?);
+        findings.push(match resolver {
+            Some(resolver) => client.fetch(CheckDsRecordAt::new(domain, resolver)).await?,
+            None => client.fetch(CheckDsRecord::new(domain)).await?,
+        });
+        findings.append(&mut if_supported(match resolver {
+            Some(resolver) => client.fetch(CheckPublishedAt::new(domain, resolver)).await,
+            None => client.fetch(CheckPublished::new(domain)).await,
+        })?);
     }
     Ok(findings)
 }

@@ -1,9 +1,10 @@
 //! `ctl dns import`: shows what a zone file changes, and guards against losing records.
 
-use rung_api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText, DnsZone};
+use rung_api::endpoints::ListZones;
+use rung_api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText};
 use rung_proto::{Code, Failure};
 
-use super::{DNS, ask};
+use super::ask;
 use crate::args::DnsImport;
 use crate::client::Client;
 use crate::files::read_text;
@@ -47,7 +48,7 @@ async fn compare(client: &Client, text: &DnsText) -> Result<(DnsRead, DnsDiff), 
         return Ok((read, diff));
     }
     // An older node returns no diff.
-    let zones: Vec<DnsZone> = client.get(DNS).await?;
+    let zones = client.fetch(ListZones).await?;
     let zone = zones.into_iter().find(|zone| zone.domain == read.domain);
     let (old, new) = (zone.map(|zone| zone.records).unwrap_or_default(), &read.records);
     let removed: Vec<DnsRecord> = old.iter().filter(|it| !new.contains(it)).cloned().collect();

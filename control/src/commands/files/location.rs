@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use rung_api::BucketAccess;
+use rung_api::endpoints::GetBucketAccess;
 use rung_backup_setup::{Credentials, parse_credentials, s3_failure, split_s3_url};
 use rung_proto::{Code, Failure, Role};
 use rung_s3_client::{Client as S3Client, Config, ErrorKind, ListRequest, Listing, S3Error};
@@ -13,12 +14,9 @@ use crate::client::Client;
 use crate::files::read_text;
 use crate::render::files::escape;
 use crate::tunnel::Tunnel;
-use crate::wire::encode;
-
-pub const BUCKETS: &str = "/api/v1/roles/files";
 
 pub async fn access(client: &Client, app: &str) -> Result<BucketAccess, Failure> {
-    client.get(&format!("{BUCKETS}/{}/access", encode(app))).await
+    client.fetch(GetBucketAccess::new(app)).await
 }
 
 /// A location as it is written on the command line.

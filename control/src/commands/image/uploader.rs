@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use rung_api::Status;
+use rung_api::endpoints::{GetContainerDefault, ReuseLayers};
 use rung_bundle::Limits;
 use rung_image::{
     Config, Engine, Image, ImageError, Layer, LayerCache, Mode, Recipe, RegistryOptions, Source,
@@ -60,9 +60,9 @@ impl<'a> Uploader<'a> {
         app: &str,
         env_file: Option<PathBuf>,
     ) -> Result<Self, Failure> {
-        let platforms = client.get::<Status>("/api/v1/status").await?.cluster.platforms;
+        let platforms = client.status().await?.cluster.platforms;
         let architecture = rung_image::architecture(&platforms)?.to_owned();
-        let container_default = match client.get(&format!("/api/v1/roles/web/images/{app}")).await {
+        let container_default = match client.fetch(GetContainerDefault::new(&app)).await {
             // An older node reports an unknown path in these ways.
             Err(failure) if failure.code == Code::NotFound => None,
             Err(failure) if failure.to_string().contains("serve that request remotely") => None,
@@ -84,8 +84,8 @@ impl<'a> Uploader<'a> {
         if digests.is_empty() || self.container_default.is_none() {
             return Vec::new();
         }
-        let path = format!("/api/v1/roles/web/images/{}", self.converter.app);
-        self.client.long_change(&path, &digests).await.unwrap_or_default()
+        let digests = digests.into_iter().collect();
+        self.client.call(ReuseLayers::new(&self.converter.app), &digests).await.unwrap_or_default()
     }
 
     /// Uploads `source`, or else the image of `recipe`, in a mode and a maximum number of layers.

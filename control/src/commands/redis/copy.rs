@@ -2,12 +2,12 @@
 
 use std::cell::RefCell;
 
+use rung_api::endpoints::{GetRedisUrl, OpenTunnel};
 use rung_api::{RedisUrl, TUNNEL_PROTOCOL};
 use rung_proto::{Code, Failure};
 use rung_redis_copy::{Cause, Connection, Error, Outcome, ServerInfo, Url, copy_database};
 use serde::Serialize;
 
-use super::REDIS;
 use crate::args::RedisCopyArguments;
 use crate::client::Client;
 use crate::files::read_text;
@@ -179,12 +179,12 @@ async fn connect(
     let (name, url) = if let Some(url) = outside {
         (format!("{}:{}", url.host, url.port), url)
     } else {
-        let RedisUrl { url } = client.get(&format!("{REDIS}/{location}/url")).await?;
+        let RedisUrl { url } = client.fetch(GetRedisUrl::new(location)).await?;
         (format!("the Redis of {location}"), parse_url(&url)?)
     };
     let mut connection = if needs_tunnel {
-        let path = format!("/api/v1/tunnels/redis/{location}");
-        Connection::new(&name, client.upgrade(&path, TUNNEL_PROTOCOL).await?)
+        let tunnel = OpenTunnel::new(rung_proto::Role::Redis, location);
+        Connection::new(&name, client.upgrade(tunnel, TUNNEL_PROTOCOL).await?)
     } else {
         Connection::open(&name, &url).await.map_err(failure)?
     };
