@@ -39,7 +39,8 @@ pub struct BaseNode {
 struct Services {
     consensus: OnceLock<Consensus>,
     calls: OnceLock<CallHandler>,
-    streams: OnceLock<StreamHandler>,
+    /// Indexed by the kind of stream.
+    streams: [OnceLock<StreamHandler>; 32],
 }
 
 impl BaseNode {
@@ -58,7 +59,8 @@ impl BaseNode {
                 return MeshNetwork::serve_query(consensus, from.node, header, stream);
             }
             if kind != SNAPSHOT_STREAM {
-                return for_streams.streams.get().unwrap()(from, kind, header, stream);
+                let serve = for_streams.streams[usize::from(kind.0)].get().unwrap();
+                return serve(from, kind, header, stream);
             }
             let consensus = for_streams.consensus.get().unwrap().clone();
             let stream = ByteStream::from(stream);
@@ -89,17 +91,15 @@ impl BaseNode {
         assert!(self.services.calls.set(Arc::new(move |call| serve(&consensus, call))).is_ok());
     }
 
-    /// Serves the role's streams, which must all be of the `expected` kind.
+    /// Serves the role's streams of one kind.
     pub fn serve_streams(
         &self,
-        expected: StreamKind,
+        kind: StreamKind,
         serve: impl Fn(PeerIdentity, Bytes, MeshStream) + Send + Sync + 'static,
     ) {
-        let handler: StreamHandler = Arc::new(move |from, kind, header, stream| {
-            assert_eq!(kind, expected);
-            serve(from, header, stream);
-        });
-        assert!(self.services.streams.set(handler).is_ok());
+        let handler: StreamHandler =
+            Arc::new(move |from, _, header, stream| serve(from, header, stream));
+        assert!(self.services.streams[usize::from(kind.0)].set(handler).is_ok());
     }
 
     pub async fn stop(&self) {

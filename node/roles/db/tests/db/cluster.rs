@@ -233,6 +233,10 @@ async fn start_node(
     base.serve_streams(SQL_STREAM, move |from, header, stream| {
         for_streams.serve_stream(from, header, stream);
     });
+    let for_streams = Arc::clone(&server);
+    base.serve_streams(POSTGRES_STREAM, move |_, header, stream| {
+        for_streams.serve_postgres_stream(header, stream);
+    });
     Node { id, server, shard: None, directory, postgres, base }
 }
 

@@ -10,6 +10,7 @@ mod cluster;
 mod copy;
 mod drafts;
 mod extended;
+mod imports;
 mod kept;
 mod limits;
 mod links;
