@@ -91,7 +91,7 @@ fn badges_follow_a_blocked_writer_and_a_failing_backlog() {
     let folder = cluster.new_folder();
     fs::create_dir_all(&folder).unwrap();
     fs::copy(source("jobs/rung.toml"), folder.join("rung.toml")).unwrap();
-    cluster.deploy(&folder).expect(0);
+    cluster.ctl(&["deploy", folder.to_str().unwrap()]).expect(0);
     let mut browser = script(&cluster, "health.js");
     run(&mut browser, BROWSER_TIMEOUT).expect(0).saying("the badges follow the failures");
 }
