@@ -38,7 +38,7 @@ export function faults(status) {
       add(TIER_OF_LIMIT[word] ?? word, summary);
     }
   }
-  for (const failure of failures(status).filter((it) => tierOf(it) && !unavailable.has(it.app))) add(tierOf(failure), failure.message);
+  for (const failure of failures(status).filter((it) => tierOf(it) && !unavailable.has(it.app))) add(tierOf(failure), failure.message.split(": ")[0]);
   // The errors of an app that has lost a store count against that store.
   for (const app of status.apps.filter((it) => it.release && !it.maintenance && !unavailable.has(it.name))) {
     if (isDown(app.web)) add("web", `${app.name} has no healthy instance`);

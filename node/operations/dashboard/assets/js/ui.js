@@ -42,7 +42,7 @@ export function notice(tone, content, action) {
 
 /** A finding of `ctl doctor`, with its remedy. */
 export function findingNotice({ failing, severity, message, next }, action) {
-  return notice(failing || severity === "problem" ? "bad" : "warn", [h("p.lines", prose(message)), next && h("p.muted", "Next: ", prose(next))], action);
+  return notice(failing || severity === "problem" ? "bad" : "warn", [h("p.lines", prose(format.sentence(message))), next && h("p.muted", "Next: ", prose(next))], action);
 }
 
 export const failureNotices = (failures) => failures.length > 0 && h("div.notices", failures.map((it) => findingNotice(it)));

@@ -18,7 +18,7 @@ function appCard(status, app, history) {
     h("div", h("div.row", h("h3.grow", app.name), appBadges(status, app)), muted(app.domain ?? "no domain")),
     stats(...trafficStats(app)),
     sparkline(values("requests"), values("errors")),
-    h("div.row.spread", dots(app.web), app.workers && muted(format.plural(workers, "worker"))));
+    h("div.row.spread", (app.web.want > 0 || !app.workers) && dots(app.web), app.workers && muted(format.plural(workers, "worker"))));
 }
 
 export function appCards(status) {

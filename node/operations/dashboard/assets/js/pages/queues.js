@@ -19,7 +19,6 @@ const GRAPHS = [
 function appQueues(app, queues, workers = []) {
   const controls = workers.map((group) => h("div.row", { key: group.name }, group.name, dots(group), scaleButton(app, group)));
   return section(app, [
-    graphs(GRAPHS, { app }),
     table(queues, (queue) => queue.name, {
       Queue: (queue) => [h("strong", queue.name), queue.error && h("div.muted", prose(queue.error))],
       Leader: (queue) => queue.leader ?? badge(queue.error ? "failing" : "none", "bad"),
@@ -28,6 +27,7 @@ function appQueues(app, queues, workers = []) {
       "#Consumers": (queue) => format.count(queue.error ? null : queue.consumers),
       "#Oldest": (queue) => format.duration(queue.ready ? queue.oldest_ms : null),
     }),
+    graphs(GRAPHS, { app }),
   ], h("div.row", controls));
 }
 
