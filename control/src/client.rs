@@ -133,10 +133,6 @@ impl Client {
         self.exchange(E::ROUTE.effect.into(), request_to(&endpoint, Payload::whole(body)))
     }
 
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.exchange(Kind::Question, request("GET", path, Payload::whole(""))).await
-    }
-
     pub async fn status(&self) -> Result<Status, Failure> {
         self.fetch(api::GetStatus).await
     }

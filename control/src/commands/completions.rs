@@ -61,8 +61,7 @@ pub async fn names(words: &[String], partial: &str) -> Option<Vec<String>> {
     };
     let context = text(&all, "context").map(str::to_owned);
     let client = Selection::new(crate::args::data_option(&all), context).client().ok()?;
-    let mut names =
-        select(tokio::time::timeout(TIMEOUT, client.get("/api/v1/status")).await.ok()?.ok()?);
+    let mut names = select(tokio::time::timeout(TIMEOUT, client.status()).await.ok()?.ok()?);
     // The shell splits and expands them.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     names.retain(|name| name.starts_with(partial) && name.chars().all(is_plain));
