@@ -19,7 +19,7 @@ use rung_api::endpoints::CdnApi;
 use rung_api::{CdnOrder, CdnWanted, Finding};
 use rung_cdn::{Cache, CacheConfig};
 use rung_control_plane::{State, View};
-use rung_host::handle::role::{endpoint, respond, unknown_request};
+use rung_host::handle::role::{respond, unknown_request};
 use rung_host::machine::limits::Usage;
 use rung_host::{Host, NodeRole};
 use rung_proto::{Failure, Incarnation, NodeId, Role};
@@ -115,9 +115,12 @@ impl NodeRole for CdnRole {
 
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(async move {
-            let CdnApi::ListCdnAssets(it) = endpoint(Role::Cdn, &request)?;
+            let (mut known, unknown) = (request.clone(), || unknown_request(Role::Cdn, &request));
+            // Released versions ignore further segments.
+            known.path.truncate(2);
+            let CdnApi::ListCdnAssets(it) = known.find(Role::Cdn).ok_or_else(unknown)?;
             let order = if it.order == "top" { CdnOrder::Top } else { CdnOrder::Cold };
-            let most = it.count.parse().map_err(|_| unknown_request(Role::Cdn, &request))?;
+            let most = it.count.parse().map_err(|_| unknown())?;
             respond(&it, &stored::everywhere(self, CdnWanted { order, most }).await)
         })
     }
