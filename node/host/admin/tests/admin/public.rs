@@ -33,7 +33,7 @@ async fn strangers_see_health_readiness_and_metrics() {
     assert!(not_ready.body.contains("the log is replayed"));
     let metrics = get(address, "/metrics").await;
     assert!(metrics.body.contains("rung_nodes{state=\"alive\"} 2\n"));
-    assert!(metrics.body.contains("rung_admin_requests_total{listener=\"tcp\"} 4\n"));
+    assert!(metrics.body.contains("rung_admin_requests_total{listener=\"tcp\"} 7\n"));
     assert_eq!(over_unix(root.path(), "GET", "/readyz", "").await.status, 503);
 }
 
