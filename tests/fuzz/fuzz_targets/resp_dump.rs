@@ -3,4 +3,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| rung_resp::parse_any_dump(bytes));
+fuzz_target!(|bytes: &[u8]| rung_resp::rdb::parse_any_dump(bytes));

@@ -21,7 +21,6 @@ pub use fuzzing::parse_any;
 pub use protocol::{
     Args, Outcome, OwnArgs, Refusal, Reply, SLOTS, Span, frames, integer, is, slot, write_request,
 };
-pub use rdb::parse_any_dump;
 pub use session::{
     Commands, EVENTS, Input, Labels, Login, Session, SessionProgress, Step, Waiting, find_user,
 };
