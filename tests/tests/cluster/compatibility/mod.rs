@@ -1,5 +1,6 @@
 //! The data of earlier releases, and rolling upgrades.
 
+mod commands;
 mod released_data;
 mod rolling_upgrade;
 pub mod upgrades;

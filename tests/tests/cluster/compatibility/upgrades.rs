@@ -30,7 +30,7 @@ const THIRD: &str = "d8a6cfd";
 const FOURTH: &str = "80ff9a4";
 const FIFTH: &str = "57c453e";
 const SIXTH: &str = "836f876";
-const LATEST: &str = "a49e54a";
+pub const LATEST: &str = "a49e54a";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
