@@ -55,7 +55,7 @@ function receivers(list) {
 }
 
 function checks(findings) {
-  const open = findings.filter((finding) => finding.severity !== "ok");
+  const open = findings.filter((finding) => finding.severity !== "ok").sort((a, b) => Boolean(b.failing) - Boolean(a.failing));
   const passed = findings.length - open.length;
   return h("div.notices",
     open.map((finding) => findingNotice(finding)),

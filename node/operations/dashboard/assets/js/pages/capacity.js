@@ -15,7 +15,7 @@ function report(tiers) {
       ? [h("strong", `First bottleneck: the machines' ${first.bottleneck}`), h("p", "Its use is not attributed to one tier. Check what else runs on them.")]
       : [h("strong", `First bottleneck: ${first.tier} (${first.bottleneck})`), h("p", "To add capacity: ", prose(first.next))]),
     table(tiers, (it) => it.tier, {
-      Tier: (it) => [h("strong", it.tier), h("div.muted", format.plural(it.nodes, "node"))],
+      Tier: (it) => [h("strong", it.tier), h("div.muted", format.plural(it.nodes, "node").replace(" ", "\u00a0"))],
       "Use of its machines": (it) => h("div.meters", meter("CPU", it.cpu), meter("Memory", it.memory), it.disk != null && meter("Disk", it.disk)),
       Headroom: (it) => [badge(format.percent(it.headroom), toneOf(it)), it.nodes === 1 && h("div.muted", "on its only node")],
       Bottleneck: (it) => it.bottleneck,
