@@ -62,7 +62,7 @@ impl<'a> Uploader<'a> {
     ) -> Result<Self, Failure> {
         let platforms = client.status().await?.cluster.platforms;
         let architecture = rung_image::architecture(&platforms)?.to_owned();
-        let container_default = match client.fetch(GetContainerDefault::new(&app)).await {
+        let container_default = match client.fetch(GetContainerDefault::new(app)).await {
             // An older node reports an unknown path in these ways.
             Err(failure) if failure.code == Code::NotFound => None,
             Err(failure) if failure.to_string().contains("serve that request remotely") => None,

@@ -37,7 +37,8 @@ async fn every_path_and_method_gets_the_recorded_decision() {
             let mut by_caller = vec![("S", summary(&response))];
             for (letter, token) in &tokens {
                 let mut result = summary(&call(&node, Some(token), method, path, "").await);
-                for entry in std::mem::take(&mut node.operators.state().audit) {
+                let audit = std::mem::take(&mut node.operators.state().audit);
+                for entry in audit {
                     write!(result, " [audit: {entry}]").unwrap();
                 }
                 by_caller.push((letter, result));

@@ -161,7 +161,7 @@ mod tests {
         };
         assert_eq!((nodes("east"), nodes("west")), (vec![1], vec![3]));
         assert_eq!(nodes("north"), [1, 3]);
-        assert!(directory(NodeId(1), "east", &state).is_all_here());
+        assert_eq!(directory(NodeId(1), "east", &state).here(), Some(0));
         assert_eq!(directory(NodeId(2), "east", &state).here(), None);
         assert!(!shares_keys_with("east", &state)("west"));
         assert!(shares_keys_with("east", &state)("north"));
