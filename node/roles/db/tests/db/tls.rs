@@ -272,3 +272,29 @@ fn a_statement_is_cancelled_through_an_encrypted_connection() {
     client.stream.set_read_timeout(Some(PATIENCE)).unwrap();
     assert_eq!(client.until_ready()[0].state(), "57014");
 }
+
+#[test]
+fn no_record_exceeds_what_libpq_reads_at_once() {
+    const LIBPQ_READ_BYTES: usize = 8192;
+    const TLS13_OVERHEAD_BYTES: usize = 17;
+    let cluster = open(|_| {});
+    let certificate = certify(&cluster);
+    let mut client = promised(cluster.address());
+    let mut tls = encrypt(client.stream.try_clone().unwrap(), certificate.cert.der(), &[]);
+    // Before a login, only the list of unknown protocol options makes a long response.
+    let names = Vec::from_iter((0..90).map(|number| format!("_pq_.{number:0>95}")));
+    let options = names.iter().map(|name| (name.as_str(), ""));
+    let mut out = BytesMut::new();
+    frontend::startup_message(options.chain([("user", "app")]), &mut out).unwrap();
+    tls.write_all(&out).unwrap();
+    tls.flush().unwrap();
+    let mut received = 0;
+    while received < names.concat().len() {
+        let mut header = [0; 5];
+        client.stream.read_exact(&mut header).unwrap();
+        let length = usize::from(u16::from_be_bytes([header[3], header[4]]));
+        assert!(length <= LIBPQ_READ_BYTES + TLS13_OVERHEAD_BYTES, "{length}");
+        client.stream.read_exact(&mut vec![0; length]).unwrap();
+        received += length;
+    }
+}

@@ -11,6 +11,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The protocol that clients name which begin with TLS at once (ALPN).
 pub(crate) const PROTOCOL: &[u8] = b"postgresql";
+/// PostgreSQL sends no larger records. libpq may read only this much of one, and its asynchronous
+/// clients then wait on the socket for the rest, which is already in OpenSSL's buffer.
+const MAX_RECORD_BYTES: usize = 8192;
 
 /// A certificate with its key, ready for connections: TLS 1.2 and 1.3.
 pub struct ServerTls {
@@ -47,6 +50,7 @@ impl ServerTls {
         // Clients of databases resume nothing; connections live long.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+        config.max_fragment_size = Some(MAX_RECORD_BYTES);
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), end_point })
     }
 }
