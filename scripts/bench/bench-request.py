@@ -1,13 +1,13 @@
 #!/usr/bin/python3
-"""Measures the CPU time of a whole request, on three nodes and on the stack that Rung replaces.
+"""Measures the CPU time of a whole request, on three nodes and on the stacks that Rung replaces.
 
-    scripts/bench.sh request [--bin target/release OTHER_BUILD] [--rates 17 200 inf]
+    scripts/bench.sh request [--bin target/release OTHER_BUILD] [--rates 17 200 inf writes]
 
-The app has the request mix of docs/how-to/plan-capacity.md without uploads, which the other stack
-has no store for. Idle time and PostgreSQL's servers count, but the app's own CPU time and memory
+The app, site-load, has the request mix of docs/how-to/plan-capacity.md without uploads, which the other
+stacks have no store for. Idle time and PostgreSQL's servers count, but the app's own CPU time and memory
 do not. The contenders take turns, and the others are idle meanwhile. The primaries and the cache
-are on n1. Needs root, linux-perf, nginx, pgbouncer, postgresql, redis-server,
-rabbitmq-server, python3-psycopg and python3-pika, and TMPDIR on a real disk.
+are on n1. With the rate `writes`, each request is one write of the mix, so that commits share syncs.
+Those are counted on the whole machine. Needs root, and TMPDIR on a real disk.
 """
 
 import argparse
@@ -16,7 +16,9 @@ import itertools
 import os
 import re
 import statistics
+import subprocess
 import sys
+import tempfile
 import time
 from collections import Counter
 from dataclasses import dataclass
@@ -26,7 +28,7 @@ from harness import BIN, cluster, record, require
 from one_site import (
     ROWS_PER_MIB,
     SETTLE_SECONDS,
-    Load,
+    SITE_LOAD,
     balancers,
     create_site,
     descendants,
@@ -35,9 +37,15 @@ from one_site import (
 from peer_stack import stack
 from switches import count_switches, servers
 
-WARMUP_SECONDS = 3
+WARMUP_SECONDS = 2
 TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
 ENGINES = ["embedded", "postgres"]
+STACKS = ["replicated", "plain"]
+PACKAGES = "haproxy nginx openssl pgbouncer python3-pika rabbitmq-server redis-server"
+COUNT_SYNCS = "perf stat -a -x, -e syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync --log-fd 1 sleep"
+# Of twenty requests, four write to the database, four to Redis and one to the queue.
+WRITES_PER_REQUEST, SQL_SHARE, QUEUE_SHARE = 9 / 20, 4 / 9, 1 / 9
+LOADS = {"inf": "saturated", "writes": "only writes"}
 
 
 @dataclass
@@ -84,6 +92,9 @@ class Sample:
     p99_ms: float
     # Context switches per request, voluntary or not.
     switches: float
+    # Writes per second to all stores, and the syncs of all replicas per write.
+    writes: float
+    syncs: float
     # Milliseconds per request, by process and thread name.
     costs: dict[tuple[int, str], float]
 
@@ -92,20 +103,27 @@ class Sample:
         return sum(self.costs.values())
 
 
-def measure(it: Contender, rate: float, seconds: int) -> Sample:
-    load = Load(rate)
-    load.balancers = it.balancers
-    with load.running():
-        time.sleep(WARMUP_SECONDS)
-        with count_switches(it.processes()) as switches:
-            first, used = len(load.latencies), it.cpu()
-            time.sleep(seconds)
-            times, before, used = sorted(load.latencies[first:]), used, it.cpu()
-    if load.failures:
-        sys.exit(f"{it.name}: {len(load.failures)} requests failed")
+def measure(it: Contender, load: str, seconds: int) -> Sample:
+    with tempfile.NamedTemporaryFile() as output, open(output.name, "rb") as latencies:
+        visitors = subprocess.Popen([SITE_LOAD, "visit", load, *it.balancers], stdout=output)
+        try:
+            time.sleep(WARMUP_SECONDS)
+            with count_switches(it.processes()) as switches:
+                latencies.read()
+                start, before = time.monotonic(), it.cpu()
+                counts = subprocess.check_output([*COUNT_SYNCS.split(), str(seconds)], text=True)
+                times, elapsed, used = sorted(map(float, latencies)), time.monotonic() - start, it.cpu()
+            if visitors.poll() is not None or not times:
+                sys.exit(f"{it.name}: a request failed, or none finished")
+        finally:
+            visitors.kill()
+            visitors.wait()
     used.subtract(before)
     costs = {key: ns / 1e6 / len(times) for key, ns in used.items()}
-    return Sample(len(times) / seconds, times[len(times) * 99 // 100] * 1000, switches.total / len(times), costs)
+    syncs = sum(int(line.split(",")[0]) for line in counts.splitlines()) / seconds
+    rate, p99 = len(times) / elapsed, times[len(times) * 99 // 100]
+    writes = rate if load == "writes" else rate * WRITES_PER_REQUEST
+    return Sample(rate, p99 * 1000, switches.total / len(times), writes, syncs / writes, costs)
 
 
 def report(it: Contender, samples: list[Sample]) -> None:
@@ -115,17 +133,19 @@ def report(it: Contender, samples: list[Sample]) -> None:
         f"  {it.name}: {median.rate:.0f}/s, {median.cost:.2f} ms of CPU time and {median.switches:.0f} switches each "
         f"({1000 / median.cost:.0f} per CPU second), p99 {p99:.0f} ms, {it.memory_mib():.0f} MiB"
     )
+    each, jobs = median.writes * SQL_SHARE, median.writes * QUEUE_SHARE
+    print(f"    a second: {each:.0f} SQL writes, as many to Redis, and {jobs:.0f} jobs; {median.syncs:.2f} syncs each")
     names = {name for _, name in median.costs}
     parts = [(sum(ms for key, ms in median.costs.items() if key[1] == of), of) for of in names]
     print("   ", ", ".join(f"{of} {ms:.2f}" for ms, of in sorted(parts)[::-1] if abs(ms) >= 0.01))
 
 
-def record_engines(measurement: str, contenders: list[Contender], costs: list[float]) -> None:
-    peer = {"separate servers": costs[-1]} if contenders[-1].with_children else {}
+def record_engines(measurement: str, contenders: list[Contender], costs: list[float], is_cost: bool = True) -> None:
+    peers = {it.name: cost for it, cost in zip(contenders, costs) if it.with_children}
     for it, cost in zip(contenders, costs):
         if not it.with_children:
             engine = "Embedded" if it.name.endswith("embedded") else "PostgreSQL"
-            record(f"{engine} engine, {measurement}", {"Rung": cost, **peer}, is_cost=True)
+            record(f"{engine} engine, {measurement}", {"Rung": cost, **peers}, is_cost=is_cost)
 
 
 def compare_builds(engines: list[str], builds: list[Path], costs: list[float], switches: list[float]) -> None:
@@ -141,49 +161,57 @@ def compare_builds(engines: list[str], builds: list[Path], costs: list[float], s
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, nargs="+", default=[BIN])
-    parser.add_argument("--engines", nargs="+", choices=ENGINES, default=ENGINES)
-    parser.add_argument("--rates", type=float, nargs="+", default=[17, float("inf")])
+    parser.add_argument("--engines", nargs="*", choices=ENGINES, default=ENGINES)
+    parser.add_argument("--rates", nargs="+", default=["17", *LOADS])
     parser.add_argument("--seconds", type=int, default=15, help="of each measurement")
+    parser.add_argument("--idle-seconds", type=int, default=60)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--mib", type=int, default=16, help="of the database")
-    parser.add_argument("--no-stack", action="store_true", help="compare only builds of Rung")
+    parser.add_argument("--stacks", nargs="*", choices=STACKS, default=STACKS)
+    parser.add_argument("--no-stack", dest="stacks", action="store_const", const=[], help="compare only builds of Rung")
     options = parser.parse_args()
-    require("linux-perf")
+    require("linux-perf", *(PACKAGES.split() if options.stacks else []))
     rows, contenders = options.mib * ROWS_PER_MIB, []
     with contextlib.ExitStack() as cleanup:
         for engine, binaries in itertools.product(options.engines, options.bin):
             rung = cleanup.enter_context(cluster(binaries, nodes=3))
             rung.ctl("role", "add", "n1", "cache")
-            create_site(rung, 1, rows, uploads=False, engine=engine)
+            create_site(rung, 1, rows, uploads=False, engine=engine, app=SITE_LOAD)
             pin_primaries(rung)
             pids = [node.process.pid for node in rung.nodes]
             contenders.append(Contender(f"{binaries}, {engine}", balancers(rung), pids, False))
-        if not options.no_stack:
-            address, pids = cleanup.enter_context(stack(rows))
-            contenders.append(Contender("nginx and the others", [address], pids, True))
+        for name in options.stacks:
+            addresses, pids = cleanup.enter_context(stack(rows, replicated=name == "replicated"))
+            contenders.append(Contender(f"{name} stack", addresses, pids, True))
         for it in contenders:
-            measure(it, float("inf"), 1)
-        time.sleep(SETTLE_SECONDS)
-        before = [it.cpu() for it in contenders]
-        time.sleep(options.seconds)
-        idle = [(it.cpu().total() - was.total()) / options.seconds / 1e7 for it, was in zip(contenders, before)]
-        for it, percent in zip(contenders, idle):
-            print(f"{it.name} idle: {percent:.1f}% of a core")
-        record_engines("idle: % of a core", contenders, idle)
+            measure(it, "inf", 1)
         for rate in options.rates:
-            print(f"offered rate: {rate:.0f}", flush=True)
+            print(f"offered rate: {rate}", flush=True)
             rounds = [
                 [measure(it, rate, options.seconds) for it in contenders]
                 for _ in range(options.rounds)
             ]
             for it, samples in zip(contenders, zip(*rounds)):
                 report(it, list(samples))
-            costs = [statistics.median(sample.cost for sample in samples) for samples in zip(*rounds)]
-            load = "saturated" if rate == float("inf") else f"{rate:.0f} a second"
+            costs, switches, writes, syncs = (
+                [statistics.median(getattr(sample, name) for sample in samples) for samples in zip(*rounds)]
+                for name in ("cost", "switches", "writes", "syncs")
+            )
+            load = LOADS.get(rate, f"{rate} a second")
             record_engines(f"{load}: CPU ms each", contenders, costs)
-            switches = [statistics.median(sample.switches for sample in samples) for samples in zip(*rounds)]
             record_engines(f"{load}: context switches each", contenders, switches)
+            if rate in LOADS:
+                record_engines(f"{load}: SQL writes per second", contenders, [it * SQL_SHARE for it in writes], is_cost=False)
+                record_engines(f"{load}: syncs per write", contenders, syncs)
             compare_builds(options.engines, options.bin, costs, switches)
+        # Long after startup, and long enough to include the servers' periodic work in proportion.
+        time.sleep(SETTLE_SECONDS)
+        before = [it.cpu() for it in contenders]
+        time.sleep(options.idle_seconds)
+        idle = [(it.cpu().total() - was.total()) / options.idle_seconds / 1e7 for it, was in zip(contenders, before)]
+        for it, percent in zip(contenders, idle):
+            print(f"{it.name} idle: {percent:.1f}% of a core")
+        record_engines("idle: % of a core", contenders, idle)
         record_engines("memory: MiB", contenders, [it.memory_mib() for it in contenders])
 
 

@@ -17,13 +17,13 @@ from pathlib import Path
 
 from harness import BIN, ROOT, require
 
-PACKAGES = """gunicorn haproxy linux-perf memcached nginx pgbouncer postgresql-15 python3-pika python3-psycopg
+PACKAGES = """gunicorn haproxy linux-perf memcached nginx openssl pgbouncer postgresql-15 python3-pika python3-psycopg
     rabbitmq-server redis-server wrk"""
 PGBENCH = "db --parts three --clients 16 --modes select-only,simple-update --seconds 2"
 QUEUE = "queue --only rung,rabbitmq --seconds 3"
 # The arguments of scripts/bench.sh for each table.
 TABLES = {
-    "request": ["request --seconds 4 --mib 4"],
+    "request": ["request --seconds 3 --mib 4"],
     "lb": ["lb", "lb --remote --bodies 100B"],
     "crowd": ["crowd crowd --factors 10 --servers gunicorn"],
     "db": [PGBENCH, f"{PGBENCH} --right rung-postgres"],
@@ -33,7 +33,7 @@ TABLES = {
     "redis": ["cache --seconds 1 --durable --pipelines 1"],
     "queue": [f"{QUEUE} --nodes 1 --in-flight 1", f"{QUEUE} --nodes 3 --in-flight 500"],
     "idle": ["idle --nodes 3 --apps 50 --warmup 20 --seconds 30"],
-    "million": ["million --seconds 20"],
+    "million": ["million --seconds 60"],
 }
 # The rows that the README repeats, with their titles there.
 README = {
@@ -43,6 +43,7 @@ README = {
     "Publish, 3 nodes, 500 in flight: jobs per second": "Confirmed jobs per second, three nodes, 500 in flight",
     "PostgreSQL engine, simple-update, prepared: per second": "pgbench updates per second, three PostgreSQL servers",
     "PostgreSQL engine, saturated: CPU ms each": "CPU ms per request with SQL, Redis and a queue, at saturation",
+    "PostgreSQL engine, only writes: CPU ms each": "CPU ms per write to those stores, 96 clients",
 }
 README_MILLION = ["Embedded engine, page: median ms", "Embedded engine, page: p99 ms"]
 

@@ -17,16 +17,17 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-from harness import Cluster, wait_for
+from harness import BIN, Cluster, wait_for
 
 APP = Path(__file__).with_name("one_site_app.py")
+SITE_LOAD = BIN / "site-load"
 TABLE = "CREATE TABLE items (id int PRIMARY KEY, body bytea)"
 CLIENTS, SATURATING_CLIENTS, ASSETS, ROWS_PER_MIB = 64, 24, 3, 1024
 # Longer than replication groups and idle shards take to fall asleep.
 SETTLE_SECONDS = 12
 MANIFEST = """name = "site"
 domain = "site.test"
-web = { command = "exec /usr/bin/python3 app.py", instances = 3 }
+web = {{ command = "exec {command}", instances = 3 }}
 [cdn]
 [cache]
 [queue]
@@ -108,13 +109,14 @@ class Load:
 
 
 def create_site(
-    rung: Cluster, shards: int, rows: int, uploads: bool = True, engine: str = "embedded"
+    rung: Cluster, shards: int, rows: int, uploads: bool = True, engine: str = "embedded", app: Path = APP
 ) -> None:
     folder = rung.folder / "site"
     folder.mkdir()
-    shutil.copy(APP, folder / "app.py")
+    shutil.copy(app, folder)
+    command = f"/usr/bin/python3 {app.name}" if app == APP else f"./{app.name} app"
     settings = f'KEYS = "{rows}"\nUPLOADS = "{uploads:d}"\n[db]\nengine = "{engine}"'
-    (folder / "rung.toml").write_text(MANIFEST + settings)
+    (folder / "rung.toml").write_text(MANIFEST.format(command=command) + settings)
     rung.ctl("deploy", str(folder))
     with psycopg.connect(rung.ctl("db", "url", "site").strip(), autocommit=True) as db:
         db.execute(TABLE)

@@ -43,8 +43,6 @@ def database() -> Session:
 
 
 def resp(variable: str) -> Session:
-    """With `VARIABLE_WAIT`, a write waits for a replica, which Redis does not do by default."""
-    waits = f"{variable}_WAIT" in os.environ
     url = urlsplit(os.environ[variable])
     with socket.create_connection((url.hostname, url.port or 0)) as server:
         replies = server.makefile("rb")
@@ -59,10 +57,7 @@ def resp(variable: str) -> Session:
         call(f"AUTH {url.username} {url.password}")
         key, value = yield b""
         while True:
-            result = call(f"SET {key} {value.decode()}" if value else f"GET {key}")
-            if value and waits:
-                call("WAIT 1 0")
-            key, value = yield result
+            key, value = yield call(f"SET {key} {value.decode()}" if value else f"GET {key}")
 
 
 def queue() -> Session:
