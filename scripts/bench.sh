@@ -18,7 +18,7 @@ fi
 # Those three compile what they measure.
 if [[ -z ${RUNG_BIN:-} && ! ${1:-} =~ ^(build|dns|scheduler)$ && ${2:-} != --help ]]; then
     cargo build --locked --profile dist -p rung-node -p rung-control -p rung-tests -p photos -p hello \
-        --bin={rungd,ctl,photos,hello,cache-load,files-load,queue-load,packet-delay}
+        --bin={rungd,ctl,photos,hello,cache-load,files-load,queue-load,packet-delay,site-load}
     RUNG_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/dist")
 fi
 export RUNG_BIN PYTHONDONTWRITEBYTECODE=1
