@@ -28,6 +28,7 @@ mod peer;
 mod serve;
 mod server_certificate;
 mod shape;
+mod socket;
 mod stream;
 mod timer;
 mod tls;

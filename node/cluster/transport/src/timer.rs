@@ -12,11 +12,13 @@ use std::{fmt, io};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::Sleep;
 
+use crate::socket::MeshSocket;
+
 /// A connection is busy while its deadline moves more than once per `QUIET_GAP`, beyond a burst.
 const QUIET_GAP: Duration = Duration::from_millis(10);
 const BURST: Duration = Duration::from_millis(200);
 
-/// Tokio, with [`ConnectionTimer`].
+/// Tokio, with [`ConnectionTimer`] and [`MeshSocket`].
 #[derive(Debug)]
 pub(crate) struct MeshRuntime;
 
@@ -31,7 +33,7 @@ impl Runtime for MeshRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        Ok(Arc::new(MeshSocket::new(socket)?))
     }
 
     fn now(&self) -> Instant {
