@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Duration;
 
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
@@ -51,6 +52,25 @@ fn exported(cluster: &Cluster) -> Vec<String> {
     });
     let lines = pages.flat_map(|page| page.lines().map(str::to_owned).collect::<Vec<_>>());
     lines.filter(|line| line.starts_with("rung_app_metric")).collect()
+}
+
+// test: slice
+#[test]
+fn an_expensive_metric_is_collected_less_often_and_reported() {
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let metrics = "[metrics]\ncheap = 'SELECT 1'\ndear = 'SELECT count(*) FROM pg_sleep(3)'";
+    deploy(&mut cluster, "shop", "postgres", metrics);
+    let interval = r#"rung_app_metric_interval_seconds{app="shop",metric="dear"} 360"#;
+    let is_slowed = || exported(&cluster).iter().any(|line| line == interval);
+    eventually("the second run has slowed it down", Duration::from_secs(240), is_slowed);
+    let expected = [
+        r#"rung_app_metric{app="shop",metric="cheap"} 1"#,
+        r#"rung_app_metric{app="shop",metric="dear"} 1"#,
+        r#"rung_app_metrics_failed{app="shop"} 0"#,
+        interval,
+    ];
+    assert_eq!(exported(&cluster), expected);
+    cluster.ctl(&["events"]).expect(0).saying("dear of shop is now collected every 6 min");
 }
 
 // test: slice

@@ -6,15 +6,20 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use rung_admin::prometheus::gauge;
+use rung_api::soft::UnsavedFiles;
 use rung_api::{AppMetric, MetricValue};
 use rung_control_plane::State;
+use rung_host::cluster::protocol::LeaderRequest;
 use rung_proto::{Failure, Role};
 use rung_runtime::{Actor, ChildSpec, Context, Task, TaskResult};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
+use self::schedule::{Schedule, Slowed};
 use crate::{DbRole, url};
+
+mod schedule;
 
 /// How often they are asked for.
 const EVERY: Duration = Duration::from_secs(60);
@@ -30,7 +35,14 @@ type Queries = BTreeMap<String, String>;
 
 /// The last answers, by app, on the node that asks.
 #[derive(Default)]
-pub struct Kept(watch::Sender<BTreeMap<String, Vec<AppMetric>>>);
+pub struct Kept(watch::Sender<BTreeMap<String, Collected>>);
+
+#[derive(Clone, Default)]
+struct Collected {
+    metrics: BTreeMap<String, AppMetric>,
+    /// The intervals in minutes of the queries that run less often than usual.
+    slowed: Vec<(String, u32)>,
+}
 
 /// The actor that collects the metrics of all apps every minute, and when their queries change.
 /// Only one node collects, so that nothing is counted twice.
@@ -39,7 +51,7 @@ pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
     ChildSpec::actor("app-metrics", move |cx| {
         cx.watch(role.host.control.watch_state(), || CollectorMessage::StateChanged);
         cx.every(EVERY, || CollectorMessage::Collect);
-        Collector { role: Arc::clone(&role), queries: BTreeMap::new() }
+        Collector { role: Arc::clone(&role), apps: BTreeMap::new() }
     })
 }
 
@@ -50,8 +62,51 @@ enum CollectorMessage {
 
 struct Collector {
     role: Arc<DbRole>,
-    /// The queries of the last collection, by app.
-    queries: BTreeMap<String, Queries>,
+    /// Empty unless this node collects.
+    apps: BTreeMap<String, App>,
+}
+
+#[derive(Default)]
+struct App {
+    queries: Queries,
+    schedule: Schedule,
+    collected: Collected,
+}
+
+impl App {
+    async fn collect(&mut self, role: &DbRole, app: &str) {
+        let mut due = self.queries.clone();
+        for name in self.schedule.tick() {
+            due.remove(&name);
+        }
+        if due.is_empty() {
+            return;
+        }
+        for (metric, duration) in ask(role, app, &due).await {
+            self.schedule.record(&metric.name, duration);
+            self.collected.metrics.insert(metric.name.clone(), metric);
+        }
+        let slowed = self.schedule.intervals().filter(|(_, minutes)| *minutes > 1);
+        self.collected.slowed = slowed.map(|(name, it)| (name.to_owned(), it)).collect();
+        for slowed in self.schedule.take_slowed() {
+            report(role, app, slowed).await;
+        }
+    }
+}
+
+async fn report(role: &DbRole, app: &str, Slowed { name, cost, minutes }: Slowed) {
+    let message = format!(
+        "the metric {name} of {app} is now collected every {minutes} min, because its query takes \
+         {} ms; add an index, or query fewer rows",
+        cost.as_millis()
+    );
+    tracing::warn!(role = "db", app, "{message}");
+    let (node, app) = (role.host.name().to_owned(), app.to_owned());
+    let event = LeaderRequest::RecordEvent { kind: "metric-slowed".into(), message, node, app };
+    if role.host.control.state().format >= UnsavedFiles::FORMAT {
+        // Without a leader, the log has the message.
+        drop(role.host.ask_leader(&event).await);
+    }
 }
 
 impl Actor for Collector {
@@ -64,19 +119,23 @@ impl Actor for Collector {
         message: CollectorMessage,
         _: &Context<CollectorMessage>,
     ) -> TaskResult {
-        let (host, wanted) = (&self.role.host, queries(&self.role.host.control.state()));
-        if matches!(message, CollectorMessage::StateChanged) && wanted == self.queries {
+        let (host, is_tick) = (&self.role.host, matches!(message, CollectorMessage::Collect));
+        let first = host.membership.view().active().map(|member| member.node).min();
+        let wanted = (first == Some(host.id)).then(|| queries(&host.control.state()));
+        let (wanted, known) = (wanted.unwrap_or_default(), self.apps.len());
+        self.apps.retain(|name, app| wanted.get(name) == Some(&app.queries));
+        if !is_tick && self.apps.len() == known && wanted.len() == known {
             return Ok(());
         }
-        self.queries = wanted;
-        let first = host.membership.view().active().map(|member| member.node).min();
-        let mut results = BTreeMap::new();
-        if first == Some(host.id) {
-            for (app, queries) in &self.queries {
-                results.insert(app.clone(), ask(&self.role, app, queries).await);
+        for (name, queries) in wanted {
+            if is_tick || !self.apps.contains_key(&name) {
+                let app = self.apps.entry(name.clone()).or_default();
+                app.queries = queries;
+                app.collect(&self.role, &name).await;
             }
         }
-        self.role.app_metrics.0.send_replace(results);
+        let results = self.apps.iter().map(|(name, app)| (name.clone(), app.collected.clone()));
+        self.role.app_metrics.0.send_replace(results.collect());
         Ok(())
     }
 }
@@ -90,12 +149,13 @@ fn queries(state: &State) -> BTreeMap<String, Queries> {
 /// What an app's metrics are now.
 pub async fn now(role: &DbRole, app: &str) -> Vec<AppMetric> {
     match queries(&role.host.control.state()).get(app) {
-        Some(queries) => ask(role, app, queries).await,
+        Some(queries) => ask(role, app, queries).await.into_iter().map(|it| it.0).collect(),
         None => Vec::new(),
     }
 }
 
-async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
+/// Returns each result with the duration of its query.
+async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<(AppMetric, Duration)> {
     let until = Instant::now() + PATIENCE;
     let late = || {
         format!(
@@ -109,6 +169,7 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
     };
     let mut metrics = Vec::new();
     for (name, query) in queries {
+        let began = Instant::now();
         let answer = match &client {
             Ok((client, _connection)) => {
                 timeout_at(until, values(client, query)).await.unwrap_or_else(|_| Err(late()))
@@ -122,7 +183,7 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<AppMetric> {
                 (Vec::new(), Some(why))
             }
         };
-        metrics.push(AppMetric { name: name.clone(), values, problem });
+        metrics.push((AppMetric { name: name.clone(), values, problem }, began.elapsed()));
     }
     metrics
 }
@@ -222,7 +283,8 @@ pub fn write(kept: &Kept, out: &mut String) {
     }
     let mut family =
         gauge(out, "rung_app_metric", "Results of the queries in [metrics] of rung.toml.");
-    for (app, metric) in kept.iter().flat_map(|(app, all)| all.iter().map(move |one| (app, one))) {
+    let all = kept.iter().flat_map(|(app, all)| all.metrics.values().map(move |one| (app, one)));
+    for (app, metric) in all {
         for one in &metric.values {
             let mut labels = vec![("app", app.as_str()), ("metric", metric.name.as_str())];
             labels.extend(one.labels.iter().map(|(name, text)| (name.as_str(), text.as_str())));
@@ -230,9 +292,16 @@ pub fn write(kept: &Kept, out: &mut String) {
         }
     }
     let mut family = gauge(out, "rung_app_metrics_failed", "Queries in [metrics] that failed.");
-    for (app, metrics) in kept.iter() {
-        let failed = metrics.iter().filter(|metric| metric.problem.is_some()).count();
+    for (app, collected) in kept.iter() {
+        let failed = collected.metrics.values().filter(|metric| metric.problem.is_some()).count();
         family = family.count(&[("app", app)], failed as u64);
+    }
+    let help = "Intervals of the queries in [metrics] that are too slow to run every minute.";
+    let mut family = gauge(out, "rung_app_metric_interval_seconds", help);
+    for (app, collected) in kept.iter() {
+        for (name, minutes) in &collected.slowed {
+            family = family.count(&[("app", app), ("metric", name)], 60 * u64::from(*minutes));
+        }
     }
 }
 
@@ -254,11 +323,13 @@ mod tests {
         };
         let metric =
             |name: &str, values, problem| AppMetric { name: name.to_owned(), values, problem };
-        let metrics = vec![
+        let metrics = [
             metric("revenue", vec![value("pro", 12.5), value("\"free\"\n", 0.0)], None),
             metric("users", Vec::new(), Some("no such table".to_owned())),
         ];
-        let kept = Kept(watch::Sender::new(BTreeMap::from([("shop".to_owned(), metrics)])));
+        let metrics = metrics.into_iter().map(|it| (it.name.clone(), it)).collect();
+        let collected = Collected { metrics, slowed: vec![("revenue".to_owned(), 5)] };
+        let kept = Kept(watch::Sender::new(BTreeMap::from([("shop".to_owned(), collected)])));
         let mut out = String::new();
         write(&kept, &mut out);
         let lines: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
@@ -268,6 +339,7 @@ mod tests {
                 r#"rung_app_metric{app="shop",metric="revenue",plan="pro"} 12.5"#,
                 r#"rung_app_metric{app="shop",metric="revenue",plan="\"free\"\n"} 0"#,
                 r#"rung_app_metrics_failed{app="shop"} 1"#,
+                r#"rung_app_metric_interval_seconds{app="shop",metric="revenue"} 300"#,
             ]
         );
     }
