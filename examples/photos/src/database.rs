@@ -38,6 +38,7 @@ CREATE TABLE IF NOT EXISTS photos (
     created timestamptz NOT NULL DEFAULT now()
 );
 CREATE INDEX IF NOT EXISTS photos_of_account ON photos (account, created DESC);
+CREATE INDEX IF NOT EXISTS photos_by_time ON photos (created);
 CREATE TABLE IF NOT EXISTS thumbnails (
     photo uuid PRIMARY KEY REFERENCES photos (id) ON DELETE CASCADE,
     image bytea NOT NULL
