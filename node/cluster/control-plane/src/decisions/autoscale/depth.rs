@@ -43,6 +43,11 @@ impl Depth {
         sum
     }
 
+    /// Whether only the change of the depth is known, in which arrivals and completions cancel out.
+    pub(super) fn masks_throughput(&self) -> bool {
+        self.arrived.is_none() && !self.has_ages
+    }
+
     fn is_saturated(&self, seen: &Seen) -> bool {
         self.waiting > 0 && self.oldest_ms >= target_ms(seen) / 2
     }
@@ -97,6 +102,8 @@ pub struct Estimator {
     wanted_ms: Option<u64>,
     /// Whether the last worker was needed again soon after it had stopped.
     stopped_early: bool,
+    /// By how many jobs the backlog grew between the last two samples.
+    growth: i128,
 }
 
 impl Estimator {
@@ -109,7 +116,7 @@ impl Estimator {
             return last;
         }
         self.observe(seen, &before, depth);
-        let arrived = depth.arrivals_since(&before);
+        let arrived = depth.arrivals_since(&before).saturating_add(self.masked(&before, depth));
         let mut finished = before.total().saturating_add(arrived).saturating_sub(depth.total());
         let is_new_backlog = before.waiting == 0 || last.backlog.is_none();
         let proven = if is_new_backlog { seen.serving.into() } else { self.proven };
@@ -141,6 +148,18 @@ impl Estimator {
             ..Jobs::default()
         };
         self.jobs
+    }
+
+    /// Estimates the arrivals that as many completions have hidden. With random arrivals, a backlog
+    /// swings by about the square root of its turnover.
+    fn masked(&mut self, before: &Depth, depth: &Depth) -> u64 {
+        let growth = i128::from(depth.total()) - i128::from(before.total());
+        let last = std::mem::replace(&mut self.growth, growth);
+        if !depth.masks_throughput() || growth.signum() * last.signum() >= 0 {
+            return 0;
+        }
+        let swing = growth.abs().min(last.abs()) as u64;
+        swing.saturating_mul(swing - 1).min(before.running.unwrap_or(0))
     }
 
     /// Estimates the busy workers for a source that does not count running jobs.

@@ -84,8 +84,7 @@ impl HeldBack {
             *trial = fresh;
         } else if jobs.at_ms.saturating_sub(trial.start.at_ms) >= TRIAL_MS << self.doublings {
             // Arrivals would mask the throughput, so a wrong limit would go unnoticed.
-            let is_masked = jobs.ready > trial.start.ready
-                && jobs.backlog.is_some_and(|it| it.arrived.is_none() && !it.has_ages);
+            let is_masked = jobs.ready > trial.start.ready && jobs.is_masked();
             if is_late && !is_masked {
                 self.limit =
                     Some(Limit { trial: *trial, start: *jobs, within_peak_ms: jobs.at_ms });

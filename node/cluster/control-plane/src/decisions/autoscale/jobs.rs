@@ -26,6 +26,8 @@ const WORK_S: f64 = 20.0;
 const WORK_JOBS: f64 = 8.0;
 /// While it is not known what a worker gets done, so many find out.
 const SCOUTS: u32 = 4;
+/// A masked backlog that has not shrunk for this many times the target wait has stalled.
+const NOISE_TARGETS: u64 = 3;
 /// A worker that holds more jobs than this keeps them from others.
 const HOARD: u64 = 100;
 
@@ -59,6 +61,10 @@ impl Jobs {
     pub(super) fn is_estimate(&self) -> bool {
         self.backlog.is_some_and(|depth| depth.arrived.is_none())
     }
+
+    pub(super) fn is_masked(&self) -> bool {
+        self.backlog.is_some_and(|depth| depth.masks_throughput())
+    }
 }
 
 /// What was learnt of a queue and its workers. All sums forget.
@@ -80,6 +86,8 @@ pub struct Work {
     returned: f64,
     /// For so long workers have had jobs and none has ended.
     silent_s: f64,
+    /// For how long jobs have waited while no sample showed a completion.
+    unfinished_s: f64,
     /// Whether something came between the last two figures, and how many jobs more than
     /// usually do.
     comes: bool,
@@ -218,11 +226,14 @@ impl Work {
         // Workers that poll a backlog can be overloaded although no sample shows a running job.
         let is_behind =
             jobs.backlog.is_some() && before.ready > 0 && jobs.oldest_ms > target_ms(seen);
+        self.unfinished_s =
+            if finished > 0.0 || jobs.ready == 0 { 0.0 } else { self.unfinished_s + passed_s };
         // Without a counter, arrivals mask the jobs that have finished.
+        let keeps_speed = arrived > 0.0 && self.is_noise(seen, jobs);
         if jobs.is_estimate()
             && jobs.ready >= before.ready.max(1)
             && finished == 0.0
-            && jobs.oldest_ms < target_ms(seen) / 2
+            && (keeps_speed || jobs.oldest_ms < target_ms(seen) / 2)
         {
             return;
         }
@@ -258,6 +269,13 @@ impl Work {
         }
     }
 
+    /// Whether chance explains that a masked backlog has not shrunk, although jobs finish.
+    fn is_noise(&self, seen: &Seen, jobs: &Jobs) -> bool {
+        jobs.is_masked()
+            && self.pressed.speed().is_some()
+            && self.unfinished_s * 1e3 <= target_ms(seen).saturating_mul(NOISE_TARGETS) as f64
+    }
+
     /// Jobs that one worker finishes in a second, as far as anybody can know.
     fn speed(&self, jobs: &Jobs, active: f64) -> Option<f64> {
         let measured = match (self.pressed.speed(), self.relaxed.speed()) {
@@ -284,7 +302,9 @@ impl Work {
         let waits = jobs.ready as f64;
         let comes = (self.arrived - waits).max(0.0) / self.watched_s.max(ARRIVALS_S / 3.0);
         // Late jobs cannot rely on workers that have finished none for so long.
-        let is_stuck = jobs.oldest_ms > target_ms && self.silent_s > target_s / 2.0;
+        let is_stuck = jobs.oldest_ms > target_ms
+            && self.silent_s > target_s / 2.0
+            && !self.is_noise(seen, jobs);
         let speed = if is_stuck { 0.0 } else { speed };
         // Each has one job in hand and begins others for as long as one may wait.
         let needed = (there + comes * target_s) / (self.slots(jobs) + speed * target_s);

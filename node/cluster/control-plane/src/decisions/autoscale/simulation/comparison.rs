@@ -75,11 +75,14 @@ fn compare(seeds: Range<u64>, list_lengths: &[u32]) -> (Vec<Score>, Vec<Score>) 
     (ours, theirs)
 }
 
-fn assert_rung_wins(seeds: Range<u64>, list_lengths: &[u32]) {
+/// Returns the number of rows in which Rung loses.
+fn assert_rung_wins(seeds: Range<u64>, list_lengths: &[u32]) -> usize {
     let (ours, theirs) = compare(seeds, list_lengths);
+    let losses = ours.iter().zip(&theirs).filter(|(ours, theirs)| ours.is_worse_in_both(**theirs));
     let (ours, theirs) = (Score::mean(&ours), Score::mean(&theirs));
     assert!(ours.late_percent < theirs.late_percent);
     assert!(ours.worker_seconds <= 0.9 * theirs.worker_seconds);
+    losses.count()
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn rung_is_late_less_often_with_fewer_workers() {
 #[test]
 #[ignore = "long"]
 fn published_table() {
-    assert_rung_wins(PUBLISHED_SEEDS, &LIST_LENGTHS);
+    assert_eq!(assert_rung_wins(PUBLISHED_SEEDS, &LIST_LENGTHS), 0);
 }
 
 /// Prints the input of `scripts/bench/bench-workers.py`.

@@ -47,6 +47,16 @@ fn scale_in_waits_for_a_long_job_even_among_short_ones() {
 }
 
 #[test]
+fn workers_are_added_when_short_jobs_turn_long() {
+    for (seed, source) in (0..20).zip(Source::ALL.into_iter().cycle()) {
+        let mut jobs = Generator(Random(seed)).stream(700.0, 0.2, |_| 4.0);
+        jobs.iter_mut().filter(|job| job.0 > 600.0).for_each(|job| job.1 = 30.0);
+        let changes = rung(&Trace { end_s: 0.0, ..Trace::new("", jobs) }, source, 1).changes;
+        assert_eq!(count_at(&changes, 640.0), MAX_WORKERS, "{source:?}: {changes:?}");
+    }
+}
+
+#[test]
 fn a_trickle_of_very_short_jobs_keeps_its_worker_until_it_ends() {
     let jobs = Generator(Random(1)).stream(3_600.0, 0.002, |_| 0.1);
     let trace = Trace { end_s: 8_000.0, ..Trace::new("", jobs) };
