@@ -76,8 +76,8 @@ struct App {
 impl App {
     async fn collect(&mut self, role: &DbRole, app: &str) {
         let mut due = self.queries.clone();
-        for name in self.schedule.tick() {
-            due.remove(&name);
+        for name in self.schedule.waiting() {
+            due.remove(name);
         }
         if due.is_empty() {
             return;
@@ -128,11 +128,12 @@ impl Actor for Collector {
             return Ok(());
         }
         for (name, queries) in wanted {
-            if is_tick || !self.apps.contains_key(&name) {
-                let app = self.apps.entry(name.clone()).or_default();
-                app.queries = queries;
-                app.collect(&self.role, &name).await;
+            let app = self.apps.entry(name.clone()).or_default();
+            app.queries = queries;
+            if is_tick {
+                app.schedule.tick();
             }
+            app.collect(&self.role, &name).await;
         }
         let results = self.apps.iter().map(|(name, app)| (name.clone(), app.collected.clone()));
         self.role.app_metrics.0.send_replace(results.collect());

@@ -39,13 +39,17 @@ impl Schedule {
         entry.minutes_since_run = 0;
     }
 
-    /// Advances by one minute, and returns the queries that must not run in it.
-    pub fn tick(&mut self) -> Vec<String> {
+    /// Advances by one minute.
+    pub fn tick(&mut self) {
         for entry in self.0.values_mut() {
             entry.minutes_since_run = entry.minutes_since_run.saturating_add(1);
         }
-        let waiting = self.intervals().filter(|(name, it)| self.0[*name].minutes_since_run < *it);
-        waiting.map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// The slowed queries that are not due.
+    pub fn waiting(&self) -> impl Iterator<Item = &str> {
+        let slowed = self.intervals().filter(|(_, minutes)| *minutes > 1);
+        slowed.filter(|(name, minutes)| self.0[*name].minutes_since_run < *minutes).map(|it| it.0)
     }
 
     /// The minutes between two runs of each query. Each gets an equal part of the budget, and the
@@ -82,7 +86,8 @@ mod tests {
     fn run(schedule: &mut Schedule, costs: &[u64], minutes: u32) -> Vec<u64> {
         let mut runs = vec![0; costs.len()];
         for _ in 0..minutes {
-            let waiting = schedule.tick();
+            schedule.tick();
+            let waiting = Vec::from_iter(schedule.waiting().map(str::to_owned));
             for (number, cost) in costs.iter().enumerate() {
                 if !waiting.contains(&number.to_string()) {
                     schedule.record(&number.to_string(), Duration::from_millis(*cost));
