@@ -88,10 +88,14 @@ impl LocalSession {
     ) -> Result<Answer, Failure> {
         let activity = Arc::clone(&self.activity);
         let may_wait = activity.begin(&operation);
-        let result = tokio::select! {
-            biased;
-            result = self.dispatch(operation, bounds) => result,
-            never = activity.sample_while_waiting(), if may_wait => match never {},
+        let result = {
+            // `select!` would copy these kilobytes twice.
+            let work = std::pin::pin!(self.dispatch(operation, bounds));
+            tokio::select! {
+                biased;
+                result = work => result,
+                never = activity.sample_while_waiting(), if may_wait => match never {},
+            }
         };
         match &self.transaction {
             Transaction::None => activity.end(),

@@ -22,6 +22,8 @@ use crate::shared::Shared;
 const LARGE: usize = 1024 * 1024;
 /// What is copied from a result to the output at once.
 const PIECE: usize = 32 * 1024;
+/// The output buffer is freed between queries, and would otherwise regrow in several steps.
+const SHORT_RESPONSE: usize = 512;
 
 /// Begins a session, and returns it with its greeting.
 ///
@@ -148,6 +150,7 @@ impl Connection {
         if std::mem::take(&mut self.is_between_transactions) {
             self.switch.admit().await.map_err(End::Fatal)?;
         }
+        self.wire.output.reserve(SHORT_RESPONSE);
         // In a box, so that a connection that waits for its client is small.
         Box::pin(self.message(header, body)).await
     }
