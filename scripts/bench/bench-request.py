@@ -82,8 +82,12 @@ class Contender:
 
     def memory_mib(self) -> float:
         """The proportional set size, which counts shared pages once."""
-        texts = (Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in self.processes())
-        return sum(int(re.findall(r"Pss: +(\d+)", text)[0]) for text in texts) / 1024
+        kib = 0
+        for pid in self.processes():
+            # PostgreSQL's sessions may exit meanwhile.
+            with contextlib.suppress(OSError, IndexError):
+                kib += int(re.findall(r"Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text())[0])
+        return kib / 1024
 
 
 @dataclass
