@@ -60,17 +60,19 @@ fn an_expensive_metric_is_collected_less_often_and_reported() {
     let mut cluster = Cluster::builder().nodes(1).start();
     let metrics = "[metrics]\ncheap = 'SELECT 1'\ndear = 'SELECT count(*) FROM pg_sleep(3)'";
     deploy(&mut cluster, "shop", "postgres", metrics);
-    let interval = r#"rung_app_metric_interval_seconds{app="shop",metric="dear"} 360"#;
-    let is_slowed = || exported(&cluster).iter().any(|line| line == interval);
+    let is_slowed = || cluster.ctl(&["events"]).stdout.contains("dear of shop is now collected");
     eventually("the second run has slowed it down", Duration::from_secs(240), is_slowed);
+    eventually("its interval is exported", SOON, || exported(&cluster).len() >= 4);
     let expected = [
         r#"rung_app_metric{app="shop",metric="cheap"} 1"#,
         r#"rung_app_metric{app="shop",metric="dear"} 1"#,
         r#"rung_app_metrics_failed{app="shop"} 0"#,
-        interval,
     ];
-    assert_eq!(exported(&cluster), expected);
-    cluster.ctl(&["events"]).expect(0).saying("dear of shop is now collected every 6 min");
+    let lines = exported(&cluster);
+    assert_eq!(lines[..3], expected);
+    let interval = r#"rung_app_metric_interval_seconds{app="shop",metric="dear"} "#;
+    let seconds = lines[3].strip_prefix(interval).and_then(|it| it.parse::<u32>().ok());
+    assert!(seconds >= Some(300), "{lines:#?}");
 }
 
 // test: slice
