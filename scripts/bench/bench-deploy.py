@@ -20,7 +20,7 @@ from harness import BIN, ROOT, Cluster, cluster, require
 def deploy(rung: Cluster) -> float:
     """Prints when each step has ended, and returns the duration."""
     began, site = time.monotonic(), rung.folder / "site"
-    command = [BIN / "ctl", "--data", rung.nodes[0].data, "deploy", site, "--env-file", site / ".env"]
+    command = [f"{BIN}/ctl", "--data", str(rung.nodes[0].data), "deploy", str(site), "--env-file", f"{site}/.env"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as ctl:
         line = ""
         for line in ctl.stdout or []:
