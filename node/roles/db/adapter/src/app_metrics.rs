@@ -83,7 +83,10 @@ impl App {
             return;
         }
         for (metric, duration) in ask(role, app, &due).await {
-            self.schedule.record(&metric.name, duration);
+            match metric.problem {
+                None => self.schedule.record(&metric.name, duration),
+                Some(_) => self.schedule.record_failure(&metric.name, duration),
+            }
             self.collected.metrics.insert(metric.name.clone(), metric);
         }
         let slowed = self.schedule.intervals().filter(|(_, minutes)| *minutes > 1);

@@ -15,6 +15,8 @@ struct Entry {
     durations: [Duration; 2],
     minutes_since_run: u32,
     reported_minutes: u32,
+    /// Whether the last run failed, and took longer than was recorded.
+    is_backing_off: bool,
 }
 
 impl Entry {
@@ -37,6 +39,15 @@ impl Schedule {
         let entry = self.0.entry(name.to_owned()).or_default();
         entry.durations = [duration, entry.durations[0]];
         entry.minutes_since_run = 0;
+        entry.is_backing_off = false;
+    }
+
+    /// A query that times out may only have waited for a lock or a primary. Its interval therefore
+    /// doubles with each failure, and an outage delays it by at most the outage's own length.
+    pub fn record_failure(&mut self, name: &str, duration: Duration) {
+        let limit = self.0.get(name).map_or(BUDGET, |it| it.durations[0].max(BUDGET)) * 2;
+        self.record(name, duration.min(limit));
+        self.0.entry(name.to_owned()).or_default().is_backing_off = duration > limit;
     }
 
     /// Advances by one minute.
@@ -68,7 +79,7 @@ impl Schedule {
     pub fn take_slowed(&mut self) -> Vec<Slowed> {
         let slowed = Vec::from_iter(self.intervals().filter_map(|(name, minutes)| {
             let entry = &self.0[name];
-            let is_new = minutes / 2 >= entry.reported_minutes.max(1);
+            let is_new = !entry.is_backing_off && minutes / 2 >= entry.reported_minutes.max(1);
             is_new.then(|| Slowed { name: name.to_owned(), cost: entry.cost(), minutes })
         }));
         for it in &slowed {
@@ -119,6 +130,39 @@ mod tests {
         for (cost, minutes, runs) in [(20_000, 1, 1), (5, 3, 3), (6_000, 11, 2), (5, 4, 4)] {
             assert_eq!(run(&mut schedule, &[cost], minutes), [runs], "{cost} ms");
         }
+    }
+
+    /// Times out in every run, and counts the runs.
+    fn time_out(schedule: &mut Schedule, minutes: u32) -> u32 {
+        let mut runs = 0;
+        for _ in 0..minutes {
+            schedule.tick();
+            if schedule.waiting().next().is_none() {
+                schedule.record_failure("0", Duration::from_secs(20));
+                runs += 1;
+            }
+        }
+        runs
+    }
+
+    #[test]
+    fn a_cheap_query_resumes_within_the_length_of_an_outage() {
+        for outage in 1..30 {
+            let mut schedule = Schedule::default();
+            run(&mut schedule, &[5], 3);
+            time_out(&mut schedule, outage);
+            assert_eq!(schedule.take_slowed(), [], "{outage} min");
+            assert_ne!(run(&mut schedule, &[5], outage), [0], "{outage} min");
+            assert_eq!(run(&mut schedule, &[5], 3), [3], "{outage} min");
+        }
+    }
+
+    #[test]
+    fn a_query_that_always_times_out_settles_within_the_budget() {
+        let mut schedule = Schedule::default();
+        time_out(&mut schedule, 120);
+        assert_eq!(schedule.take_slowed().pop().map(|it| it.minutes), Some(34));
+        assert_eq!(time_out(&mut schedule, 340), 10);
     }
 
     #[test]
