@@ -86,6 +86,7 @@ fn main() -> ExitCode {
         println!("{}", BuildInfo::own_json());
         return ExitCode::SUCCESS;
     }
+    rung_heap::limit_arenas();
     let role_log = RoleLog::new(log_targets::ROLES);
     start_logging(&role_log);
     let process = Process::enter();

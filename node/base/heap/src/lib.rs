@@ -26,6 +26,18 @@ static STORED_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// The resident free bytes per 1,000 allocated ones.
 static OVERHEAD_PER_MILLE: AtomicUsize = AtomicUsize::new(0);
 
+/// Limits glibc to one arena for each CPU, unless `MALLOC_ARENA_MAX` is set. Call it before
+/// starting threads.
+///
+/// The default is eight for each CPU. Tasks move between threads, so each arena slowly grows to
+/// the peak of its threads, and a trim cannot release the free end of any but the first.
+pub fn limit_arenas() {
+    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        sys::set_max_arenas(cpus.max(2));
+    }
+}
+
 /// The size of an in-memory store. The trimmer follows the sum of all.
 #[derive(Default)]
 pub struct StoreSize(AtomicUsize);

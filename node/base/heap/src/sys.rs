@@ -29,6 +29,16 @@ pub(crate) fn trim() -> (usize, usize) {
     (heap.uordblks, heap.fordblks)
 }
 
+#[cfg(target_env = "gnu")]
+#[allow(unsafe_code, reason = "the allocator has no safe interface")]
+pub(crate) fn set_max_arenas(count: usize) {
+    // SAFETY: it only sets a parameter, under the allocator's lock.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, count.try_into().unwrap_or(libc::c_int::MAX)) };
+}
+
+#[cfg(not(target_env = "gnu"))]
+pub(crate) fn set_max_arenas(_: usize) {}
+
 #[cfg(not(target_env = "gnu"))]
 pub(crate) fn trim() -> (usize, usize) {
     (0, 0)
