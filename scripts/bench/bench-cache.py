@@ -6,6 +6,7 @@ Beside it stands the way through another node, which has all keys.
 
   scripts/bench.sh cache [--seconds 3] [--rounds 3] [--bytes 64] [--pipelines 1,16]
                          [--only rung,far,redis,memcached] [--connections 50]
+  scripts/bench.sh cache --bin NEW OLD          beside other builds, which need only rungd and ctl
   scripts/bench.sh cache --data-threads 4       CPU time per thread, with the keys on another node
   scripts/bench.sh cache --durable              `[redis]` beside Redis with `appendfsync always`
   scripts/bench.sh cache --failover-mib 1024    failovers of `[redis]` with that much data
@@ -350,7 +351,7 @@ def measure_failover(options: argparse.Namespace) -> None:
 def main() -> None:
     """Compares them, each load by turns."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--bin", dest="rung", default=str(BIN))
+    parser.add_argument("--bin", nargs="+", type=os.path.abspath, default=[str(BIN)])
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--bytes", type=int, default=64)
@@ -363,7 +364,7 @@ def main() -> None:
     parser.add_argument("--data-threads", type=int, default=0)
     options = parser.parse_args()
     require("redis-server", "memcached")
-    options.rung = os.path.abspath(options.rung)
+    options.rung, *other_builds = options.bin
     say(run(["uname", "-srm"]).strip() + f", {os.cpu_count()} processors")
     if options.data_threads:
         return measure_threads(options)
@@ -373,6 +374,10 @@ def main() -> None:
         return measure_failover(options)
     kinds = DURABLE_KINDS if options.durable else KINDS
     servers = {kind: kinds[kind](options.rung) for kind in options.only if kind in kinds}
+    for build in other_builds:
+        for kind in [it for it in options.only if it in kinds and issubclass(kinds[it], Rung)]:
+            other = servers[f"{kind} {build}"] = kinds[kind](build)
+            other.name += f" ({build})"
     lost = []
     try:
         for pipeline in map(int, options.pipelines.split(",")):
@@ -389,16 +394,16 @@ def main() -> None:
                     for kind, rounds in found.items()
                 }
                 load = f"{'Durable ' * options.durable}`{what.upper()}`, pipeline of {pipeline}"
-                rows = {"Rung" if kind == "rung" else kinds[kind].name: row for kind, row in middle.items()}
+                rows = {"Rung" if kind == "rung" else servers[kind].name: row for kind, row in middle.items()}
                 record(f"{load}: per second", {name: row["rate"] for name, row in rows.items()})
                 if what == "set":
                     record(f"{load}: CPU µs each", {name: row["cpu_us"] for name, row in rows.items()}, is_cost=True)
                 for kind, row in middle.items():
                     ratio = middle["rung"]["rate"] / row["rate"] if "rung" in middle else 0.0
-                    say(f"{kinds[kind].name:17} {row['rate']:10.0f} {row['cpu_us']:11.2f} "
+                    say(f"{servers[kind].name:17} {row['rate']:10.0f} {row['cpu_us']:11.2f} "
                         f"{row['median_us']:10.0f} {row['p99_us']:8.0f} {ratio:7.2f}x")
                     if 0 < ratio < 1:
-                        lost.append(f"{what}, {pipeline} in a pipeline: {ratio:.2f} of {kinds[kind].name}")
+                        lost.append(f"{what}, {pipeline} in a pipeline: {ratio:.2f} of {servers[kind].name}")
                 if "far" in middle and "redis" in middle:
                     ratio = middle["far"]["rate"] / middle["redis"]["rate"]
                     say(f"key on another node: {ratio:.2f} of Redis")
