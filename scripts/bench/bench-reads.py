@@ -15,11 +15,19 @@ from functools import partial
 from pathlib import Path
 
 from harness import BIN, cluster, wait_for
+from turns import paired_ratio, take_turns
+
+PLACES = ["primary", "replica"]
 
 
 def pgbench(url: str, *options: str) -> str:
     command = ["pgbench", "--no-vacuum", *options, url]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+def measure(url: str, clients: str, seconds: str) -> float:
+    output = pgbench(url, "--select-only", "--client", clients, "--time", seconds)
+    return float(re.findall(r"tps = (\d+)", output)[0])
 
 
 def main() -> None:
@@ -28,21 +36,23 @@ def main() -> None:
     parser.add_argument("--clients", default="32")
     parser.add_argument("--seconds", default="3", help="of each measurement")
     parser.add_argument("--rounds", type=int, default=3)
-    options, urls = parser.parse_args(), {}
+    options = parser.parse_args()
+    urls: dict[str, list[str]] = {place: [] for place in PLACES}
     with contextlib.ExitStack() as cleanup:
         for binaries in options.bin:
             rung = cleanup.enter_context(cluster(binaries, nodes=3))
             rung.ctl("db", "create", "bench")
             wait_for("three replicas", partial(rung.ctl, "can-lose", "1"))
             rung.ctl("promote", "n1", "--database", "bench")
-            for place, node in zip(["primary", "replica"], rung.nodes):
-                urls[f"{binaries}, {place}"] = node.ctl("db", "url", "bench").strip()
-            pgbench(urls[f"{binaries}, primary"], "--initialize")
-        workload = ["--select-only", "--client", options.clients, "--time", options.seconds]
-        rounds = [[pgbench(url, *workload) for url in urls.values()] for _ in range(options.rounds)]
-    for name, outputs in zip(urls, zip(*rounds)):
-        rates = [float(re.findall(r"tps = (\d+)", output)[0]) for output in outputs]
-        print(f"{name}: {statistics.median(rates):.0f} per second")
+            for place, node in zip(PLACES, rung.nodes):
+                urls[place].append(node.ctl("db", "url", "bench").strip())
+            pgbench(urls["primary"][-1], "--initialize")
+        for place in PLACES:
+            rates = take_turns(urls[place], options.rounds, partial(measure, clients=options.clients, seconds=options.seconds))
+            for binaries, own in zip(options.bin, rates):
+                print(f"{binaries}, {place}: {statistics.median(own):.0f} per second")
+            for binaries, own in zip(options.bin[1:], rates[1:]):
+                print(f"  {options.bin[0]} reaches {paired_ratio(rates[0], own)} of the rate of {binaries}")
 
 
 if __name__ == "__main__":

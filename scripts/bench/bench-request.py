@@ -22,6 +22,7 @@ import tempfile
 import time
 from collections import Counter
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from harness import BIN, cluster, record, require
@@ -36,6 +37,7 @@ from one_site import (
 )
 from peer_stack import stack
 from switches import count_switches, servers
+from turns import paired_ratio, take_turns
 
 WARMUP_SECONDS = 2
 TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
@@ -152,14 +154,15 @@ def record_engines(measurement: str, contenders: list[Contender], costs: list[fl
             record(f"{engine} engine, {measurement}", {"Rung": cost, **peers}, is_cost=is_cost)
 
 
-def compare_builds(engines: list[str], builds: list[Path], costs: list[float], switches: list[float]) -> None:
+def compare_builds(engines: list[str], builds: list[Path], samples: list[list[Sample]]) -> None:
     for number, engine in enumerate(engines):
         first = number * len(builds)
         for other, build in enumerate(builds[1:], first + 1):
-            print(
-                f"  {engine}: {builds[0]} takes {costs[first] / costs[other]:.2f} of the CPU time "
-                f"and {switches[first] / switches[other]:.2f} of the switches of {build}"
+            cost, switches = (
+                paired_ratio(*([getattr(sample, name) for sample in samples[it]] for it in (first, other)))
+                for name in ("cost", "switches")
             )
+            print(f"  {engine}: {builds[0]} takes {cost} of the CPU time and {switches} of the switches of {build}")
 
 
 def main() -> None:
@@ -191,14 +194,11 @@ def main() -> None:
             measure(it, "inf", 1)
         for rate in options.rates:
             print(f"offered rate: {rate}", flush=True)
-            rounds = [
-                [measure(it, rate, options.seconds) for it in contenders]
-                for _ in range(options.rounds)
-            ]
-            for it, samples in zip(contenders, zip(*rounds)):
-                report(it, list(samples))
+            samples = take_turns(contenders, options.rounds, partial(measure, load=rate, seconds=options.seconds))
+            for it, own in zip(contenders, samples):
+                report(it, own)
             costs, switches, writes, syncs = (
-                [statistics.median(getattr(sample, name) for sample in samples) for samples in zip(*rounds)]
+                [statistics.median(getattr(sample, name) for sample in own) for own in samples]
                 for name in ("cost", "switches", "writes", "syncs")
             )
             load = LOADS.get(rate, f"{rate} a second")
@@ -207,7 +207,7 @@ def main() -> None:
             if rate in LOADS:
                 record_engines(f"{load}: SQL writes per second", contenders, [it * SQL_SHARE for it in writes], is_cost=False)
                 record_engines(f"{load}: syncs per write", contenders, syncs)
-            compare_builds(options.engines, options.bin, costs, switches)
+            compare_builds(options.engines, options.bin, samples)
         # Long after startup, and long enough to include the servers' periodic work in proportion.
         time.sleep(SETTLE_SECONDS)
         before = [it.cpu() for it in contenders]

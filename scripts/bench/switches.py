@@ -14,7 +14,7 @@ from pathlib import Path
 from one_site import descendants
 
 ATTACH_ATTEMPTS = 10
-SWITCH = re.compile(r"^ *(.+?) +([\d.]+): PERF_RECORD_SWITCH OUT( preempt)?", re.MULTILINE)
+SWITCH = re.compile(r"^ *(\S.*\S) +([\d.]+): PERF_RECORD_SWITCH OUT( preempt)?", re.MULTILINE)
 
 
 @dataclass
