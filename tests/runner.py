@@ -44,6 +44,14 @@ class Reports(unittest.TestCase):
         printed = self.run_job(f"{daemon}; tail --pid $(cat pid) -s 0.1 -f /dev/null")
         self.assertGreater(float(printed.split()[3]), 0.5, printed)
 
+    def test_no_daemon_outlives_a_job_that_exits_or_times_out(self):
+        daemon = "setsid sh -c 'setsid sleep 600 & echo $! >pid; wait' & until [ -s pid ]; do :; done"
+        for end, seconds in [("exit 0", 60), ("exit 1", 60), ("sleep 600", 3)]:
+            with self.subTest(end), mock.patch.object(run_tests, "JOB_TIMEOUT_SECONDS", seconds):
+                printed = self.run_job(f"{daemon}; {end}")
+                self.assertIn(f"{int(end != 'exit 0')} failed", printed)
+                self.assertFalse(Path("/proc", (run_tests.LOGS / "pid").read_text().strip()).exists())
+
     def test_the_slices_of_consecutive_commits_cover_all_jobs(self):
         jobs = [run_tests.Job(f"cluster {number}", []) for number in range(250)]
         step = run_tests.SLICE_STEP

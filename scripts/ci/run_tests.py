@@ -27,6 +27,7 @@ from jobs import MODES, ROOT, Job, JobError, find_jobs, select
 LOGS = ROOT / "target/test-logs"
 IS_LONG = os.environ.get("RUNG_TEST_LONG") == "1"
 JOB_TIMEOUT_SECONDS = 3600 if IS_LONG else 900
+KILL_TIMEOUT_SECONDS = 10
 CPUS = os.sched_getaffinity(0)
 # A cluster needs little CPU time until its load begins, so the measurement alone admits too many.
 MAX_JOBS = 2 * len(CPUS)
@@ -84,6 +85,10 @@ class Run:
         return self.log.read_text(errors="replace")
 
     def kill(self) -> None:
+        # The subreaper also kills the daemons that have left the process group.
+        self.process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.process.wait(KILL_TIMEOUT_SECONDS)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
