@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rung_consensus::{Group, GroupRole, Leadership};
+use tokio::runtime::Handle;
 use tokio::time::timeout_at;
 
 use crate::barrier::SharedBarrier;
@@ -26,14 +27,12 @@ pub(crate) struct Fresh {
     fell_behind: Mutex<Option<(Instant, u64)>>,
 }
 
-impl Default for Fresh {
-    fn default() -> Self {
-        let (strict, leased) = (SharedBarrier::new(false), SharedBarrier::new(true));
+impl Fresh {
+    pub fn new(runtime: &Handle) -> Self {
+        let [strict, leased] = [false, true].map(|it| SharedBarrier::new(it, runtime.clone()));
         Self { strict, leased, fell_behind: Mutex::default() }
     }
-}
 
-impl Fresh {
     /// Returns when a reading that begins then is as fresh as `level` asks.
     pub async fn wait(
         &self,

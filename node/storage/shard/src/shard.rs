@@ -112,7 +112,7 @@ impl Shard {
             core,
             group,
             consensus: consensus.clone(),
-            fresh: Fresh::default(),
+            fresh: Fresh::new(&tokio::runtime::Handle::current()),
         })))
     }
 
