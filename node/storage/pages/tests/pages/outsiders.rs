@@ -94,7 +94,16 @@ fn a_copy_under_writes_survives_looks_from_outside_and_a_kill() {
         assert_sound(&store);
         assert!(store.durable_index() > 0, "no checkpoint was made");
         assert_eq!(store.checkpoint().unwrap(), Checkpoint::Done);
+        // A kill rarely tears a record, so every life ends with a torn one.
+        truncated(&log).write_all(&[0xff, 0xff, 0, 0, 1]).unwrap();
     }
+}
+
+/// Opens the log for appending, after its last complete record.
+fn truncated(log: &Path) -> File {
+    let file = File::options().append(true).create(true).open(log).unwrap();
+    file.set_len(entries(log).iter().map(|entry| 4 + entry.len() as u64).sum()).unwrap();
+    file
 }
 
 fn start_writer(dir: &Path) -> Child {
@@ -119,7 +128,7 @@ fn await_rows(log: &Path, rows: &mut u64, wanted: u64) {
 /// Commits a row after the other. What was committed is in a file before it is applied.
 fn write_until_killed(dir: &Path) -> ! {
     let (mut store, begun) = recovered(dir);
-    let mut log = File::options().append(true).create(true).open(dir.join("log")).unwrap();
+    let mut log = truncated(&dir.join("log"));
     let mut index = begun;
     let mut apply = |store: &mut PageStore, entry: Vec<u8>| {
         let mut record = (entry.len() as u32).to_le_bytes().to_vec();
