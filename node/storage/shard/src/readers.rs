@@ -137,7 +137,10 @@ impl Readers {
 
     fn connect(&self) -> Result<ReadConnection, ShardError> {
         let (number, meter) = self.register()?;
-        let connected = self.gate.connect().and_then(|it| self.prepared(it, number, meter));
+        // Background jobs, such as the planner statistics, read from the core runtime.
+        let connected = rung_sched::blocking(|| {
+            self.gate.connect().and_then(|it| self.prepared(it, number, meter))
+        });
         connected.map_err(|error| {
             self.is_closed(number);
             read_error(&error)

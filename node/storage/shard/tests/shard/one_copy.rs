@@ -232,3 +232,20 @@ async fn a_transaction_that_only_reads_sees_one_snapshot() {
     assert_eq!(read(&shard, ReadLevel::Any, COUNT).await, Ok(1));
     cluster.stop().await;
 }
+
+#[test]
+fn a_read_leaves_a_core_thread_only_to_open_a_connection() {
+    let is_core = || std::fs::read_to_string("/proc/thread-self/comm").unwrap() == "rung-core\n";
+    let runtime = rung_sched::core_runtime(1).unwrap();
+    let test = runtime.spawn(async move {
+        let cluster = Cluster::start(1).await;
+        let ((_, shard), cancel) = (cluster.primary().await, Cancel::new());
+        for has_connection in [false, true] {
+            eventually("this task runs on a core thread", is_core).await;
+            let read = shard.read(ReadLevel::Any, PATIENCE, &cancel, move |_, _| is_core());
+            assert_eq!(read.await.unwrap().0, has_connection);
+        }
+        cluster.stop().await;
+    });
+    runtime.block_on(test).unwrap();
+}
