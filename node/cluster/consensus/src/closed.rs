@@ -7,7 +7,7 @@ use std::io;
 use futures_util::future::BoxFuture;
 use openraft::EntryPayload;
 use rung_proto::{GroupId, NodeId};
-use rung_wal::LogEntry;
+use rung_wal::{GroupState, LogEntry, Write};
 
 use crate::consensus::{Consensus, open_error};
 use crate::entry;
@@ -86,6 +86,20 @@ impl Consensus {
                 entries.collect::<io::Result<_>>().map_err(|error| open_error(id, &error))?;
             Ok(Proposals { entries, next })
         })
+    }
+
+    /// Deletes the mark that [`Consensus::remove`] left, so that the group can be created here again.
+    ///
+    /// Only for a group that has never had another member or a client.
+    ///
+    /// # Errors
+    /// When the log fails.
+    pub async fn forget_removal(&self, id: GroupId) -> Result<(), OpenError> {
+        if self.has_replica(id) || self.wal().state(id) == GroupState::default() {
+            return Ok(());
+        }
+        let dropped = self.wal().write(id, vec![Write::DropGroup]).await;
+        dropped.map_err(|error| OpenError::Failed { group: id, what: error.to_string() })
     }
 
     /// Writes the log of a new group as if everything up to `base` had been applied

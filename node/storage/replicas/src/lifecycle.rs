@@ -91,6 +91,8 @@ impl Storage {
     /// Creates the group of a new shard, with this node as its only member.
     pub(crate) async fn found(&self, record: ReplicaRecord) -> Result<(), Failure> {
         self.empty(record.group).await?;
+        // After an interrupted attempt, the replica would wait for a leader that does not exist.
+        self.host.consensus.forget_removal(record.group).await.map_err(not_removed)?;
         let voters = [self.host.id].into();
         let opened = self.open_shard(&record, First::Create { voters }).await;
         // Unless the record is stored, the next start would not know of the only replica.

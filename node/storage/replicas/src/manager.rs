@@ -103,9 +103,7 @@ impl Actor for Manager {
         }
         records.retain(|record| !storage.has_replica(record.group));
         if !records.is_empty() {
-            let is_current = |state: &Arc<State>| {
-                state.nodes.get(&host.id).is_some_and(|me| me.incarnation >= host.incarnation)
-            };
+            let is_current = |state: &Arc<State>| host.is_current(state);
             let _ = timeout(STATE_TIMEOUT, host.control.watch_state().wait_for(is_current)).await;
         }
         let now = Observed::now(host);

@@ -57,9 +57,11 @@ pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> O
         return exists.then_some(Placement::Leave);
     }
     let shard = shard_of(record, &now.state).filter(|shard| shard.group == record.group)?;
+    // A restore creates the first replica of a staged store.
+    let may_found = replaced_by(&record.database).is_none() && storage.host.is_current(&now.state);
     let change = match (shard.founded, shard.founder == Some(me), exists) {
-        // A restore creates the first replica of a staged store.
-        (false, true, false) if replaced_by(&record.database).is_none() => Some(Placement::Found),
+        (false, true, false) if may_found => Some(Placement::Found),
+        (false, true, true) if may_found && lacks_log(storage, record) => Some(Placement::Leave),
         // Another node is to create the group, so this attempt does not count.
         (false, false, true) => Some(Placement::Leave),
         (true, _, false) if is_wanted(me, shard, &now.state) => Some(Placement::Join),
@@ -68,6 +70,12 @@ pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> O
     };
     // No replica comes or goes during a recovery, or before an earlier generation has gone.
     change.filter(|_| shard.recovery.is_none() && !storage.has_other_generation(record))
+}
+
+/// Whether a replica is open without a log, as after a failed attempt to create its group.
+fn lacks_log(storage: &Storage, record: &ReplicaRecord) -> bool {
+    storage.replica(record.group).is_some_and(|it| it.shard.is_some())
+        && !storage.host.consensus.has_replica(record.group)
 }
 
 fn is_wanted(me: NodeId, shard: &ShardRecord, state: &State) -> bool {

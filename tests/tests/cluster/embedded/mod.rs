@@ -4,6 +4,7 @@ mod db_archive;
 mod db_attack;
 mod db_bad_days;
 mod db_checks;
+mod db_creation;
 pub mod db_operations;
 mod db_reads;
 mod db_recover;

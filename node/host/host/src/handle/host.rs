@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rung_consensus::Consensus;
-use rung_control_plane::View;
+use rung_control_plane::{State, View};
 use rung_membership::Membership;
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role};
 use rung_runtime::{
@@ -139,6 +139,12 @@ impl Host {
     pub fn view(&self) -> View {
         let leadership = self.control.leadership();
         observe::view(&self.control.state(), &self.membership.view(), &self.soft, &leadership)
+    }
+
+    /// Whether a control state includes this start of the node. An older one may not show that a
+    /// database has been initialized, or that a generation has ended.
+    pub fn is_current(&self, state: &State) -> bool {
+        state.nodes.get(&self.id).is_some_and(|me| me.incarnation >= self.incarnation)
     }
 
     /// Whether a quorum of the control group says that this node takes part in

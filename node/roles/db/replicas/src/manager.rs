@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::timeout;
 
-use crate::placement::{self, Action, is_current};
+use crate::placement::{self, Action};
 use crate::{DIRECTORY, Replicas, actor_name, replica, replica_name, shards, status};
 
 /// How soon a newly installed version of PostgreSQL is noticed.
@@ -81,7 +81,7 @@ impl Actor for Manager {
     async fn started(&mut self, cx: &Context<ManagerMessage>) -> TaskResult {
         let host = &self.replicas.host;
         let mut state = host.control.watch_state();
-        let _ = timeout(STATE_TIMEOUT, state.wait_for(|state| is_current(host, state))).await;
+        let _ = timeout(STATE_TIMEOUT, state.wait_for(|state| host.is_current(state))).await;
         let scan = scan(self.replicas.clone()).await;
         self.handle(ManagerMessage::Scanned(scan), cx).await
     }

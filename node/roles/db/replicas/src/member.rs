@@ -120,7 +120,10 @@ pub async fn open_group(
     (config.heartbeat, config.election) = (timing.heartbeat(), timing.election());
     let (sender, ledger) = watch::channel(Ledger::default());
     let group = match may_create && !host.consensus.has_replica(id) {
-        true => host.consensus.create(config, LedgerMachine(sender), &[host.id].into()).await?,
+        true => {
+            host.consensus.forget_removal(id).await?;
+            host.consensus.create(config, LedgerMachine(sender), &[host.id].into()).await?
+        }
         false => match host.consensus.open(config.clone(), LedgerMachine(sender.clone())).await {
             Err(OpenError::Damaged { what, .. })
                 if host.control.state().format >= rung_control_plane::queries::storage::FORMAT

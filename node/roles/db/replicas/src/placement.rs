@@ -1,8 +1,8 @@
 //! Decides whether this node opens, keeps or deletes its replica of a database.
 
+use rung_control_plane::View;
 use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::ShardRecord;
-use rung_control_plane::{State, View};
 use rung_host::Host;
 use rung_proto::{GroupId, NodeId};
 
@@ -23,24 +23,18 @@ pub enum Action {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Facts {
     is_open: bool,
-    /// See [`is_current`].
+    /// See [`Host::is_current`].
     is_current: bool,
     has_log: bool,
     is_wanted: bool,
     may_leave: bool,
 }
 
-/// Whether a control state includes this start of the node. An older one may not show that a
-/// database has been initialized, or that a generation has ended.
-pub fn is_current(host: &Host, state: &State) -> bool {
-    state.nodes.get(&host.id).is_some_and(|me| me.incarnation >= host.incarnation)
-}
-
 /// `member` is the replica, if it is open.
 pub fn action(host: &Host, shard: &ShardRecord, member: Option<&Member>, now: &Observed) -> Action {
     let facts = Facts {
         is_open: member.is_some(),
-        is_current: is_current(host, &now.state),
+        is_current: host.is_current(&now.state),
         has_log: host.consensus.has_replica(shard.group),
         is_wanted: plan::copies(shard, &now.state, &now.view).contains(&host.id),
         may_leave: member
