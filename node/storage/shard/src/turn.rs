@@ -94,7 +94,7 @@ impl Meter {
     /// Makes a connection ask this meter whether it may go on.
     pub(crate) fn install(&self, connection: &mut Connection) -> rusqlite::Result<()> {
         let meter = self.clone();
-        connection.progress_handler(STEPS, Some(move || meter.must_stop()))
+        rung_sql::statistics::set_progress_handler(connection, STEPS, move || meter.must_stop())
     }
 
     /// A piece of work begins. An eviction that nobody has noticed stays.

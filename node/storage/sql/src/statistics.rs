@@ -7,6 +7,9 @@
 mod btree;
 mod estimate;
 
+use std::ffi::CStr;
+use std::sync::atomic::{AtomicPtr, Ordering};
+
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::SqlError;
@@ -145,6 +148,33 @@ pub(crate) fn analyze<'a>(
     let sampled = tables.map(|table| TableStatistics::sample(connection, table));
     let sampled = sampled.collect::<Result<Vec<_>, _>>()?;
     if sampled.is_empty() { Ok(()) } else { store(connection, &sampled) }
+}
+
+/// Installs a progress handler that cannot interrupt the loading of statistics. SQLite ignores errors
+/// there, so the connection would plan without them until the schema changes again.
+///
+/// # Errors
+/// When SQLite refuses the handler.
+#[allow(unsafe_code)]
+pub fn set_progress_handler(
+    connection: &mut Connection,
+    steps: i32,
+    mut must_stop: impl FnMut() -> bool + Send + 'static,
+) -> rusqlite::Result<()> {
+    use rusqlite::ffi::{sqlite3_column_name, sqlite3_next_stmt, sqlite3_sql};
+    // SAFETY: the handle is used only by the handler, which SQLite calls while it is open.
+    let handle = AtomicPtr::new(unsafe { connection.handle() });
+    // SAFETY: these calls only read the connection's newest statement, on the thread that runs it.
+    let is_loading = move || unsafe {
+        let newest = sqlite3_next_stmt(handle.load(Ordering::Relaxed), std::ptr::null_mut());
+        // SQLite retains no text of the statements that load the schema.
+        if newest.is_null() || !sqlite3_sql(newest).is_null() {
+            return false;
+        }
+        let column = sqlite3_column_name(newest, 0);
+        !column.is_null() && matches!(CStr::from_ptr(column).to_bytes(), b"tbl" | b"idx")
+    };
+    connection.progress_handler(steps, Some(move || !is_loading() && must_stop()))
 }
 
 /// With statistics, SQLite may scan a joined table to build a Bloom filter, even if a `LIMIT` ends

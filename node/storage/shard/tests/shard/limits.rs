@@ -196,3 +196,26 @@ async fn a_copy_that_was_closed_around_a_read_can_be_opened_at_once() {
     assert_eq!(read(&shard, ReadLevel::Any, "SELECT count(*) FROM t").await, Ok(1));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_whose_budget_ends_while_it_loads_statistics_plans_with_them() {
+    let cluster = Cluster::start_with(1, |config| config.limits.inline = Duration::ZERO).await;
+    let (_, shard) = cluster.primary().await;
+    let rows = "CREATE TABLE t(kind, account, a, b, c);
+        CREATE INDEX by_kind ON t(kind); CREATE INDEX by_account ON t(account);
+        CREATE INDEX by_a ON t(a); CREATE INDEX by_b ON t(b); CREATE INDEX by_c ON t(c);
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 6000)
+        INSERT INTO t SELECT iif(i % 2000 = 7, 'rare', 'common'), i % 20, i, i, i FROM n";
+    write(&shard, rows).await.unwrap();
+    let plan = |executor: &mut Executor, _: &Turn| {
+        number(executor, "SELECT 1 FROM t LIMIT 1");
+        let explain = "EXPLAIN QUERY PLAN SELECT * FROM t WHERE kind = 'rare' AND account = 7";
+        executor.connection().query_row(explain, [], |row| row.get::<_, String>(3)).ok()
+    };
+    for index in ["by_account", "by_kind"] {
+        let (plan, _) = shard.read(ReadLevel::Any, PATIENCE, &Cancel::new(), plan).await.unwrap();
+        assert!(plan.as_ref().is_some_and(|it| it.contains(index)), "{plan:?}");
+        write(&shard, "ANALYZE").await.unwrap();
+    }
+    cluster.stop().await;
+}
