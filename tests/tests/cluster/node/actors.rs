@@ -87,10 +87,14 @@ fn crash(cluster: &Cluster, wanted: &str) -> String {
         crashed.expect(0);
         Some((node, actor))
     });
-    eventually(&format!("{} restarts on {node}", actor.path), SOON, || {
-        trees(cluster)[&node].iter().any(|it| it.path == actor.path && it.restarts > actor.restarts)
+    let has_restarted = until(&format!("{} restarts on {node}", actor.path), SOON, || {
+        match trees(cluster).get(&node)?.iter().find(|it| it.path == actor.path) {
+            Some(it) => (it.restarts > actor.restarts).then_some(true),
+            // An instance that was draining may exit before it handles the crash.
+            None => actor.name.starts_with("instance:").then_some(false),
+        }
     });
-    node
+    if has_restarted { node } else { crash(cluster, wanted) }
 }
 
 fn panics(cluster: &Cluster, node: &str) -> usize {
