@@ -44,21 +44,25 @@ impl FreeList {
         is_complete.then_some(list).ok_or(PagesError::Malformed { page: 1 })
     }
 
-    /// Writes the list in ascending order, so that SQLite also allocates low pages first.
+    /// Writes the list so that SQLite also allocates low pages first.
     pub fn store(&self, overlay: &mut Overlay<'_>, header: &mut Image) -> Result<(), PagesError> {
         let mut next = 0;
         for (index, span) in self.is_free.chunks(TRUNK_SPAN).enumerate().rev() {
             let numbered = ((index * TRUNK_SPAN) as u32..).zip(span);
-            let pages = Vec::from_iter(numbered.filter(|it| *it.1).map(|it| it.0));
-            let Some((page, leaves)) = pages.split_last() else { continue };
+            let mut leaves = Vec::from_iter(numbered.filter(|it| *it.1).map(|it| it.0));
+            let Some(page) = leaves.pop() else { continue };
+            // SQLite takes the first leaf, and moves the last one into its place.
+            if let [_, rest @ ..] = &mut leaves[..] {
+                rest.reverse();
+            }
             let mut trunk = [0; PAGE_BYTES];
-            for (field, value) in [next, leaves.len() as u32].iter().chain(leaves).enumerate() {
+            for (field, value) in [next, leaves.len() as u32].iter().chain(&leaves).enumerate() {
                 write_u32(&mut trunk, field * 4, *value);
             }
-            if self.trunks.get(page).is_none_or(|stored| **stored != trunk) {
-                overlay.put(*page, &trunk)?;
+            if self.trunks.get(&page).is_none_or(|stored| **stored != trunk) {
+                overlay.put(page, &trunk)?;
             }
-            next = *page;
+            next = page;
         }
         write_u32(header, FIRST_TRUNK, next);
         write_u32(header, FREE_COUNT, self.count);

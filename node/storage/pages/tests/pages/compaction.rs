@@ -119,6 +119,12 @@ proptest! {
 }
 
 #[test]
+fn writes_during_a_compaction_do_not_take_the_last_free_pages() {
+    let ratio = compact_under_writes(11_449_952_461_869_475_240, 600, 13_000);
+    assert!(ratio < 1.2, "{ratio}");
+}
+
+#[test]
 fn a_step_refuses_to_overwrite_an_uncaptured_commit() {
     let mut group = Group::new(1, Options::default());
     group.promote(0, 1).writer.connection.execute_batch(SCHEMA).unwrap();
