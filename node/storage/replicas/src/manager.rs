@@ -235,12 +235,11 @@ impl Manager {
             0 => format!("replica:{database}"),
             shard => format!("replica:{database}.{shard}"),
         };
-        // Two generations of a shard coexist during a recovery.
-        if self
-            .children
-            .iter()
-            .any(|(it, child)| child.name == name && self.storage.has_replica(*it))
-        {
+        // Two groups of a shard coexist during a recovery or a restore. An actor would wait for
+        // another of its name to exit, which is certain only for a deleted replica of a dropped group.
+        let may_stay =
+            |it: &GroupId| self.storage.has_replica(*it) || !state.dropped.contains_key(it);
+        if self.children.iter().any(|(it, child)| child.name == name && may_stay(it)) {
             name = format!("{name}@{}", group.0);
         }
         let kind = state.databases.get(&record.database).map(|it| it.kind).unwrap_or_default();
