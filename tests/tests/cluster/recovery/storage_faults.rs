@@ -171,7 +171,8 @@ fn a_hung_disk() {
     column(Fault::Hang);
 }
 
-// test: slice, slow
+// An overloaded node blames its CPUs for slow syncs, and stays in service.
+// test: slice, exclusive, slow
 #[test]
 fn a_slow_disk() {
     column(Fault::Slow);
