@@ -254,7 +254,8 @@ class Files(Fixture):
         self.assertEqual(self.sync("-r media/0 shop:rclone"), (0, 5))
 
     def test_an_object_without_a_stored_time_has_that_of_its_upload(self):
-        for content in (b"one", b"two"):
+        # Some of these uploads would share a second, which is the resolution of their times.
+        for content in (b"one", b"two", b"six", b"ten"):
             self.write("note", content, 0)
             self.ctl("files cp note shop:plain/note")
             self.assertEqual(self.sync("shop:plain/note plain/"), (1, 0))

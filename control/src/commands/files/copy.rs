@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::local::{Output, path_below};
 use super::location::{Argument, Location, Remote};
-use super::sync::{time_attribute, upload_time, version};
+use super::sync::{time_attribute, until_settled, upload_time, version};
 use super::{Planned, Summary};
 use crate::args::CopyArguments;
 use crate::client::Client;
@@ -250,6 +250,10 @@ impl Copier<'_> {
         if is_folder || (source.modified.is_some() && version(to, None).await? == Some(source)) {
             *self.summary.borrow_mut().unchanged.get_or_insert(0) += 1;
             return Ok(());
+        }
+        let uploaded = uploaded.filter(|it| source.modified == Some(*it) && !self.dry_run);
+        if let Some(left) = uploaded.and_then(|it| until_settled(it, SystemTime::now())) {
+            tokio::time::sleep(left).await;
         }
         match self.copy_with_time(&transfer, source.modified).await {
             Err(_) if matches!(version(from, None).await, Ok(None)) => Ok(()),

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::{SignedDuration, Timestamp};
 use rung_proto::Failure;
@@ -41,9 +41,18 @@ pub async fn version(
     Ok(Some(Version { size, modified }))
 }
 
-/// A listing has the time in milliseconds, and `Last-Modified` only in seconds.
+/// Some servers list the time in milliseconds, while `Last-Modified` has only seconds.
 pub fn upload_time(object: &ListedObject) -> Option<SystemTime> {
     object.last_modified.parse::<Timestamp>().ok().map(SystemTime::from)
+}
+
+/// The time until the second of an upload has passed. An overwrite within that second gets the same
+/// time, so no later run would notice it after an earlier copy.
+pub fn until_settled(uploaded: SystemTime, now: SystemTime) -> Option<Duration> {
+    const RESOLUTION: Duration = Duration::from_secs(1);
+    let left = uploaded.checked_add(RESOLUTION)?.duration_since(now).ok()?;
+    // More than this means that the clocks differ, and waiting would prove nothing.
+    (left <= RESOLUTION * 2).then_some(left)
 }
 
 fn stored_time(attributes: &Attributes) -> Option<SystemTime> {
