@@ -298,6 +298,10 @@ impl Hands {
     fn owner(&self, slot: u16) -> Option<u16> {
         let directory = self.directory.borrow();
         let slots = &directory.databases.get(&self.database)?.slots;
+        // The last merge can finish during a statement or a transaction.
+        if slots.is_empty() {
+            return Some(0);
+        }
         slots.iter().find(|(_, slots)| slots.contains(slot)).map(|(shard, _)| *shard)
     }
 
@@ -414,6 +418,11 @@ impl Hands {
 
 fn elsewhere() -> SqlError {
     SqlError::new(SqlState::ROWS_ELSEWHERE, "the rows are being moved to another shard")
+}
+
+/// A merge can delete a shard while a statement waits for its primary. The statement has not run.
+fn merged_away(shard: u16, error: SqlError) -> SqlError {
+    if shard != 0 && error.state == SqlState::UNDEFINED_DATABASE { elsewhere() } else { error }
 }
 
 fn moved_away() -> SqlError {

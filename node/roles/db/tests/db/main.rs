@@ -25,6 +25,7 @@ mod session;
 mod shard_constraints;
 mod shard_copy;
 mod shard_keys;
+mod shard_merges;
 mod shard_migrations;
 mod shard_oracle;
 mod shard_reads;

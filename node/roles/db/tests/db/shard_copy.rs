@@ -22,7 +22,7 @@ const TABLES: &str = "
     COMMENT ON TABLE events IS 'shard key: region, id'";
 
 /// Sends the data in pieces that cut through records. Returns the tag or the error.
-fn copy(client: &mut Client, statement: &str, data: &[u8]) -> Result<String, Reply> {
+pub fn copy(client: &mut Client, statement: &str, data: &[u8]) -> Result<String, Reply> {
     client.write(|out| frontend::query(statement, out).unwrap());
     let first = client.next().unwrap();
     if first.kind == b'G' {

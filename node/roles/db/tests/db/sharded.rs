@@ -78,16 +78,19 @@ impl Sharded {
             slots.insert(bound(shard), bound(shard + 1) - 1);
             (shard, slots)
         };
-        let wanted: BTreeMap<u16, SlotSet> = (0..count).map(range).collect();
-        self.announce(&wanted);
+        self.move_slots(&(0..count).map(range).collect());
+    }
+
+    pub fn move_slots(&self, wanted: &BTreeMap<u16, SlotSet>) {
+        self.announce(wanted);
         let server = self.cluster.nodes[0].server();
-        let mut keepers: Vec<ShardKeeper> = (0..count)
-            .map(|shard| ShardKeeper::new(server.embedded.clone(), "app", shard))
+        let mut keepers: Vec<ShardKeeper> = (wanted.keys())
+            .map(|shard| ShardKeeper::new(server.embedded.clone(), "app", *shard))
             .collect();
         let (mut problems, mut was_balanced) = (Vec::new(), false);
         for _ in 0..200 {
             let steps = keepers.iter_mut().zip(wanted.values()).map(|(keeper, slots)| {
-                match self.cluster.runtime.block_on(keeper.step(&wanted)) {
+                match self.cluster.runtime.block_on(keeper.step(wanted)) {
                     Ok(kept) => kept.slots == *slots,
                     Err(error) => {
                         problems.push(error);

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use rung_sql::sharding::{Given, Route, Spread, key_named, relations_used, route, spread_of};
 use rung_sql::{CopyDirection, Kind, SqlError, SqlState};
 
-use super::{Hands, LOOK, Retries, elsewhere, moved_away};
+use super::{Hands, LOOK, Retries, elsewhere, merged_away, moved_away};
 use crate::backend::{Answer, Call, Level, Open, Operation};
 use crate::heat::ONE_IN;
 
@@ -124,6 +124,7 @@ impl Hands {
         }
         let begun = Instant::now();
         let done = self.open_here(shard, operation, limit).await;
+        let done = done.map_err(|error| merged_away(shard, error));
         if rand::random::<u8>().is_multiple_of(ONE_IN) {
             self.feel(call, begun.elapsed()).await;
         }

@@ -11,7 +11,7 @@ use rung_sql::{SqlError, SqlState};
 
 use super::{ShardedCopy, not_alone};
 use crate::backend::{Answer, Open, Operation};
-use crate::spread::{Hands, LOOK, Retries, elsewhere, moved_away};
+use crate::spread::{Hands, LOOK, Retries, elsewhere, merged_away, moved_away};
 
 /// Bytes that are sent to all shards together in one round.
 const ROUND_BYTES: usize = 512 << 10;
@@ -82,7 +82,7 @@ impl Hands {
     ) -> Result<(), SqlError> {
         for shard in targets.keys() {
             let begin = Operation::CopyIn { call: Arc::clone(&copy.call), open: copy.open };
-            self.open_here(*shard, begin, limit).await?;
+            self.open_here(*shard, begin, limit).await.map_err(|it| merged_away(*shard, it))?;
         }
         self.send_rows(copy, targets, limit).await
     }
@@ -99,7 +99,8 @@ impl Hands {
             for shard in targets.keys() {
                 let open = Open::Writer { savepoints: 0, repeatable: false };
                 let begin = Operation::CopyIn { call: Arc::clone(&copy.call), open };
-                self.shard(*shard).perform(begin, limit).await?;
+                let begun = self.shard(*shard).perform(begin, limit).await;
+                begun.map_err(|error| merged_away(*shard, error))?;
             }
             self.send_rows(copy, targets, limit).await
         };
