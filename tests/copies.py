@@ -13,9 +13,12 @@ import json
 import os
 import socket
 import subprocess
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 
 import redis
 from harness import BIN, cluster, wait_for
@@ -211,6 +214,27 @@ class Failover(RedisFixture):
         self.assertEqual(back.execute_command("DEBUG", "DIGEST"), old.execute_command("DEBUG", "DIGEST"))
 
 
+class OneObject(BaseHTTPRequestHandler):
+    """A bucket with the object `note`, on a server whose clock differs by `offset` seconds."""
+
+    def date_time_string(self, timestamp=None):
+        return super().date_time_string(time.time() + self.server.offset)
+
+    def do_HEAD(self, body=None):
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body or self.server.content)))
+        self.end_headers()
+
+    def do_GET(self):
+        body = self.server.content
+        if "?" in self.path:
+            uploaded = time.strftime("%FT%TZ", time.gmtime(self.server.uploaded))
+            entry = f"<Key>note</Key><LastModified>{uploaded}</LastModified><Size>{len(body)}</Size>"
+            body = f"<ListBucketResult><Contents>{entry}</Contents></ListBucketResult>".encode()
+        self.do_HEAD(body)
+        self.wfile.write(body)
+
+
 class Files(Fixture):
     sections = "[files]\n"
 
@@ -261,6 +285,18 @@ class Files(Fixture):
             self.assertEqual(self.sync("shop:plain/note plain/"), (1, 0))
             self.assertEqual(self.sync("-r shop:plain plain"), (0, 1))
             self.assertEqual((self.folder / "plain/note").read_bytes(), content)
+
+    def test_an_overwrite_is_copied_whatever_the_clock_of_the_source(self):
+        (self.folder / "keys").write_text("AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=test\n")
+        server = self.enterContext(ThreadingHTTPServer((self.host, next(PORTS)), OneObject))
+        Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        options = f"--credentials-file keys --endpoint http://{self.host}:{server.server_port}"
+        for server.offset in (-60, 60):
+            for server.content in (b"one", b"two", b"six"):
+                server.uploaded = time.time() + server.offset
+                self.sync(f"s3://old/note skewed {options}")
+                self.assertEqual((self.folder / "skewed").read_bytes(), server.content)
 
     def test_files_may_be_deleted_during_the_copy(self):
         for number in range(300):

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::local::{Output, path_below};
 use super::location::{Argument, Location, Remote};
-use super::sync::{time_attribute, until_settled, upload_time, version};
+use super::sync::{time_attribute, upload_time, version};
 use super::{Planned, Summary};
 use crate::args::CopyArguments;
 use crate::client::Client;
@@ -247,12 +247,14 @@ impl Copier<'_> {
         let Some(source) = version(from, *uploaded).await? else { return Ok(()) };
         let is_folder = matches!(to, Location::Local(path) if path.is_dir())
             && matches!(from, Location::Remote(marker) if marker.is_folder());
-        if is_folder || (source.modified.is_some() && version(to, None).await? == Some(source)) {
+        let is_unchanged = is_folder
+            || source.modified.is_some()
+                && version(to, None).await?.is_some_and(|it| it.matches(&source));
+        if is_unchanged {
             *self.summary.borrow_mut().unchanged.get_or_insert(0) += 1;
             return Ok(());
         }
-        let uploaded = uploaded.filter(|it| source.modified == Some(*it) && !self.dry_run);
-        if let Some(left) = uploaded.and_then(|it| until_settled(it, SystemTime::now())) {
+        if let Some(left) = source.settles_in.filter(|_| !self.dry_run) {
             tokio::time::sleep(left).await;
         }
         match self.copy_with_time(&transfer, source.modified).await {

@@ -14,10 +14,17 @@ use super::location::Location;
 /// Seconds since 1970. Shared directories, rclone and s3fs use the same attribute.
 const MTIME: &str = "x-amz-meta-mtime";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Version {
     size: Option<u64>,
     pub modified: Option<SystemTime>,
+    /// How long an overwrite can still get the same time, so that no later run would notice it.
+    pub settles_in: Option<Duration>,
+}
+
+impl Version {
+    pub fn matches(&self, other: &Self) -> bool {
+        (self.size, self.modified) == (other.size, other.modified)
+    }
 }
 
 /// The version of a file or object, if it exists. The default time of an object is `uploaded`.
@@ -25,6 +32,7 @@ pub async fn version(
     location: &Location,
     uploaded: Option<SystemTime>,
 ) -> Result<Option<Version>, Failure> {
+    let mut settles_in = None;
     let (size, modified) = match location {
         Location::Stream => (None, None),
         Location::Local(path) => match fs::metadata(path) {
@@ -33,12 +41,19 @@ pub async fn version(
             Err(error) => return Err(unusable(path)(error)),
         },
         Location::Remote(remote) => match Box::pin(remote.client.head(&remote.key)).await {
-            Ok(object) => (object.size, stored_time(&object.attributes).or(uploaded)),
+            Ok(object) => {
+                let stored = stored_time(&object.attributes);
+                if let (None, Some(uploaded)) = (stored, uploaded) {
+                    let now = object.date.unwrap_or_else(SystemTime::now);
+                    settles_in = until_settled(uploaded, now);
+                }
+                (object.size, stored.or(uploaded))
+            }
             Err(error) if error.kind == ErrorKind::NoSuchKey => return Ok(None),
             Err(error) => return Err(remote.failed()(error)),
         },
     };
-    Ok(Some(Version { size, modified }))
+    Ok(Some(Version { size, modified, settles_in }))
 }
 
 /// Some servers list the time in milliseconds, while `Last-Modified` has only seconds.
@@ -46,9 +61,8 @@ pub fn upload_time(object: &ListedObject) -> Option<SystemTime> {
     object.last_modified.parse::<Timestamp>().ok().map(SystemTime::from)
 }
 
-/// The time until the second of an upload has passed. An overwrite within that second gets the same
-/// time, so no later run would notice it after an earlier copy.
-pub fn until_settled(uploaded: SystemTime, now: SystemTime) -> Option<Duration> {
+/// The time until the second of an upload has passed on the server, whose clock shows `now`.
+fn until_settled(uploaded: SystemTime, now: SystemTime) -> Option<Duration> {
     const RESOLUTION: Duration = Duration::from_secs(1);
     let left = uploaded.checked_add(RESOLUTION)?.duration_since(now).ok()?;
     // More than this means that the clocks differ, and waiting would prove nothing.

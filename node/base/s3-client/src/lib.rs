@@ -15,7 +15,7 @@ pub mod xml;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
@@ -76,6 +76,8 @@ pub struct ObjectInfo {
     /// With its quotes.
     pub etag: Option<String>,
     pub attributes: Attributes,
+    /// The server's clock at the response, rounded down to seconds.
+    pub date: Option<SystemTime>,
 }
 
 impl ObjectInfo {
@@ -98,6 +100,7 @@ impl ObjectInfo {
             size: text("content-length").and_then(|length| length.parse().ok()),
             etag: text("etag").map(str::to_owned),
             attributes,
+            date: text("date").and_then(|date| httpdate::parse_http_date(date).ok()),
         }
     }
 }
