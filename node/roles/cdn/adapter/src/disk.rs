@@ -41,8 +41,7 @@ impl DiskTier {
 
     /// Whether `state` includes this start of the node, and so every purge issued before it.
     pub fn is_current(&self, state: &State) -> bool {
-        let record = state.nodes.get(&self.host.id);
-        record.is_some_and(|record| record.incarnation >= self.host.incarnation)
+        self.host.is_current(state)
     }
 
     /// Call it after applying the purges of a current `state`. Drops the responses of removed apps,
