@@ -203,7 +203,7 @@ pub(super) fn from_dump(dump: &Path, copy: PathBuf) -> Result<Image, Failure> {
     drop(target);
     let executor = open_checked(&copy, Check::Full).map_err(|failure| unusable(&failure.why))?;
     match meta(executor.connection(), "version").map_err(|error| unusable(&error))? {
-        0 => Err(unusable(&"it has no schema version")),
+        0 => Err(unusable(&"it is empty, or `ctl db backup` did not write it")),
         _ => Ok(Image::whole(copy)),
     }
 }
