@@ -35,10 +35,14 @@ pub const LATEST: &str = "a49e54a";
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
 pub fn released(commit: &str) -> Option<PathBuf> {
+    release_with(commit, "rungd.xz")
+}
+
+fn release_with(commit: &str, file: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("RUNG_RELEASED").map(|all| Path::new(&all).join(commit));
-    let folder = folder.filter(|folder| folder.join("rungd.xz").exists());
+    let folder = folder.filter(|folder| folder.join(file).exists());
     if folder.is_none() {
-        skip_missing_release(commit, "rungd.xz");
+        skip_missing_release(commit, file);
     }
     folder
 }
@@ -63,10 +67,7 @@ fn data_of_the_released_versions_opens() {
 }
 
 fn open_data_of(commit: &str) {
-    let Some(released) = released(commit) else { return };
-    if !released.join("open.sh").exists() {
-        return skip_missing_release(commit, "open.sh");
-    }
+    let Some(released) = release_with(commit, "open.sh") else { return };
     // The data says where its nodes are.
     if TcpListener::bind("127.0.0.11:7401").is_err() {
         return skip("another cluster runs on 127.0.0.11");
