@@ -44,6 +44,12 @@ class Victim(Import):
 
         wait_for("three replicas", is_replicated)
 
+    def is_loading(self):
+        # Before the load, --replace closes the sessions of the database.
+        with contextlib.suppress(StopIteration, psycopg.OperationalError):
+            return query(self.superuser(), "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+        return False
+
     def separate(self):
         """Moves the primary away from the leader."""
         self.settle()
@@ -96,7 +102,7 @@ def each_phase(it, hold):
         it.begin(*it.start, "--replace")
         writer.add(it.url())
         if phase == "preparing":
-            wait_for("the load", lambda: query(it.superuser(), "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+            wait_for("the load", it.is_loading)
             it.kill("copying", hold)
             it.wait_for_stream()
             it.kill("following", hold)
