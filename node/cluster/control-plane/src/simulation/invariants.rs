@@ -117,7 +117,7 @@ impl Checker {
             for (_, shard) in shards(&state) {
                 if let Some(group) = groups.get(&shard.group) {
                     world.check_move(&state, shard, group);
-                    world.check_votes(shard, group);
+                    world.check_votes(&state, shard, group);
                 }
             }
         }
@@ -279,15 +279,18 @@ impl World {
     }
 
     /// Invariant 3: a group does not shrink by dropping a voter that is merely absent.
-    fn check_votes(&self, shard: &ShardRecord, before: &Group) {
+    fn check_votes(&self, earlier: &State, shard: &ShardRecord, before: &Group) {
         let state = self.state();
         let Some((store, _)) = shards(state).find(|(_, it)| it.group == shard.group) else {
             return;
         };
         let (after, role) = (&self.groups[&shard.group].voters, store.kind.role());
+        // The pass that acts on an exclusion can also roll it back.
         let may_stay = |node: &NodeId| {
-            let record = state.nodes.get(node);
-            record.is_some_and(|it| !it.draining && it.pins.get(&role) != Some(&Pin::Exclude))
+            [earlier, state].iter().all(|state| {
+                let record = state.nodes.get(node);
+                record.is_some_and(|it| !it.draining && it.pins.get(&role) != Some(&Pin::Exclude))
+            })
         };
         // Two replicas have a witness.
         let wanted = state.replica_count(store) | usize::from(state.replica_count(store) == 2);
