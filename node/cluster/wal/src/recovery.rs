@@ -431,6 +431,8 @@ impl Recovering<'_> {
                 if is_tail(slot) {
                     copies.push((*group, index, *slot));
                     slot.segment = id;
+                    // The copy has the padding that a truncated file may lack.
+                    slot.bytes = record::framed(slot.bytes as usize - record::HEADER_BYTES) as u32;
                 }
                 let counts = live.entry(slot.segment).or_default();
                 *counts = (counts.0 + 1, counts.1 + u64::from(slot.bytes));

@@ -36,6 +36,30 @@ async fn what_was_written_is_there_after_a_restart() {
 }
 
 #[tokio::test]
+async fn a_segment_truncated_inside_the_padding_of_an_entry_is_accounted_correctly() {
+    for padding in 0..=6 {
+        let dir = tempfile::tempdir().unwrap();
+        let (wal, _) = open_real(dir.path());
+        let entries = vec![entry(1, 1, "the end.")];
+        wal.write(ONE, vec![Write::Append { entries: entries.clone() }]).await.unwrap();
+        let live_bytes = wal.stats().live_bytes;
+        wal.close();
+        let mut files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+        let segment = files.find(|it| it.extension().is_some_and(|it| it == "wal")).unwrap();
+        let bytes = std::fs::read(&segment).unwrap();
+        let end = bytes.windows(8).position(|it| it == b"the end.").unwrap() + 8;
+        std::fs::write(&segment, &bytes[..end + padding]).unwrap();
+
+        let (wal, _) = open_real(dir.path());
+        assert_eq!(wal.read(ONE, 1..2, usize::MAX).await.unwrap(), entries);
+        assert_eq!(wal.stats().live_bytes, live_bytes);
+        wal.write(ONE, vec![Write::PurgeTo { index: 1 }]).await.unwrap();
+        assert_eq!(wal.stats().live_bytes, 0);
+        wal.close();
+    }
+}
+
+#[tokio::test]
 async fn aged_entries_leave_the_cache_and_are_read_from_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (wal, _) = open_real(dir.path());
