@@ -12,11 +12,12 @@ use std::time::Instant;
 use rung_proto::InstanceId;
 use rung_transport::Traffic;
 
+use crate::config::table::Policy;
 use crate::protocol::proxy_stream::LONG_LIVED;
 use crate::request::Forwarding;
 use crate::state::balance::eject;
 use crate::state::health::Outcome;
-use crate::state::instance::InFlight;
+use crate::state::instance::{InFlight, Instance};
 use crate::state::snapshot::App;
 use crate::state::upstream::{ConnectError, Connection};
 
@@ -32,6 +33,25 @@ pub(crate) struct Tries {
     /// A limit of streams refused an attempt, so the request does not wait for an instance.
     pub over_limit: bool,
     pub wait_until: Option<Instant>,
+}
+
+impl Tries {
+    /// Skips the remote data center of a suspected node, if another one has an instance.
+    ///
+    /// After the loss of a data center, its nodes are suspected one by one, and each would cost
+    /// an attempt. A hashed request stays on its ring until only one attempt is left.
+    fn leave_data_center(&mut self, app: &App, failed: &Instance, max_attempts: u32) {
+        let is_hashed = matches!(app.policy, Policy::ConsistentHash(_));
+        let is_bound = is_hashed && self.seen + 1 < max_attempts;
+        if failed.is_near || !failed.avoided.load(Relaxed) || is_bound {
+            return;
+        }
+        let untried = app.ready.iter().filter(|it| !self.tried.contains(&it.id));
+        let (inside, outside): (Vec<_>, Vec<_>) = untried.partition(|it| it.dc == failed.dc);
+        if outside.iter().any(|it| it.is_serving()) {
+            self.tried.extend(inside.iter().map(|it| it.id));
+        }
+    }
 }
 
 pub(crate) type Tunnelled = Option<(Box<Connection>, InFlight)>;

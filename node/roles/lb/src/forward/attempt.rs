@@ -292,7 +292,9 @@ impl Forwarding<'_> {
                 if !again {
                     return page(if failure == Failure::Closed { CLOSED } else { LOST });
                 }
-                let within = tries.seen < self.worker.shared.config.limits.attempts;
+                let max_attempts = self.worker.shared.config.limits.attempts;
+                tries.leave_data_center(app, &at.instance, max_attempts);
+                let within = tries.seen < max_attempts;
                 if within && app.lasting.budget.spend(now_ms) { None } else { page(OUT_OF_TRIES) }
             }
             Failure::NoResponse => {

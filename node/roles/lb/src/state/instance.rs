@@ -22,6 +22,7 @@ const LATENCY_MEMORY_MS: f64 = 10_000.0;
 pub(crate) struct Instance {
     pub id: InstanceId,
     pub node: NodeId,
+    pub dc: Box<str>,
     /// Whether it is in the load balancer's data center.
     pub is_near: bool,
     pub place: Place,
@@ -64,6 +65,7 @@ impl Instance {
         Instance {
             id: target.id,
             node: target.node,
+            dc: target.dc.as_str().into(),
             is_near,
             place: target.place,
             retired: AtomicBool::new(false),

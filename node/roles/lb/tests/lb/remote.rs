@@ -216,6 +216,34 @@ async fn a_safe_request_that_waits_at_a_suspected_node_is_tried_elsewhere() {
 }
 
 #[tokio::test]
+async fn a_retry_leaves_the_data_center_of_a_suspected_node_if_it_can() {
+    for (last_dc, expected) in [("west", "last"), ("east", "next")] {
+        let (balancer, two, three) = cluster();
+        let (next, last) = (Instance::answering("next").await, Instance::answering("last").await);
+        two.hangs.store(true, SeqCst);
+        (2..=9).for_each(|id| three.has(id, next.address));
+        three.has(10, if last_dc == "west" { last.address } else { next.address });
+        let at = |dc: &str, id, node| Target { dc: dc.into(), ..remote(id, node) };
+        let neighbors = (2..=9).map(|id| at("east", id, 3));
+        let all = neighbors.chain([at("east", 1, 2), at(last_dc, 10, 3)]).collect();
+        balancer.update(table(all)).await;
+        balancer.avoid_node(NodeId(3), true);
+        let mut clients = Vec::new();
+        for _ in 0..3 {
+            let mut client = Client::connect(&balancer).await;
+            client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+            clients.push(client);
+        }
+        eventually("all wait", || two.streams.load(SeqCst) >= 3).await;
+        balancer.avoid_node(NodeId(3), false);
+        balancer.avoid_node(NodeId(2), true);
+        for mut client in clients {
+            assert_eq!(within(client.response()).await.unwrap().text(), expected);
+        }
+    }
+}
+
+#[tokio::test]
 async fn upgrades_pass_the_mesh_on_a_stream_of_their_own() {
     let (balancer, two, _three) = cluster();
     let instance = Instance::start(|mut upstream| async move {
