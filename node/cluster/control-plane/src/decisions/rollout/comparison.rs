@@ -11,7 +11,7 @@ use rung_proto::trials::Arm;
 
 /// Pairs of a factor between the error rates and the significance level that it needs. Most of the
 /// tolerated risk goes to large differences, which must be found quickly.
-const LEVELS: [(f64, f64); 2] = [(8.0, 0.000_5), (1.5, 0.000_02)];
+const LEVELS: [(f64, f64); 2] = [(8.0, 0.001), (1.5, 0.000_02)];
 /// A route with a lower error rate causes no rollback.
 const MIN_ERROR_RATE: f64 = 0.02;
 /// A release passes early once it has served this many requests with at most 1% errors.
