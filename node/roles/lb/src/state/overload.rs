@@ -10,6 +10,7 @@ pub(crate) mod admission;
 mod departures;
 mod fair_queue;
 pub(crate) mod limiter;
+mod pace;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod slots;

@@ -151,6 +151,7 @@ impl Model<'_> {
             let applicant = self.applicant(id);
             self.states[id] = State::Queued(self.queues[balancer].push(applicant, id, self.now));
             self.after(TICK, Event::Tick(id));
+            self.dispatch(balancer);
             (0..self.site.instances).for_each(|instance| self.probe_if_due((balancer, instance)));
         }
     }
