@@ -8,6 +8,7 @@ use rung_api::{NodeState, Operation, OperationState, StepState};
 use rung_proto::{OperationId, Role};
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
+use rung_tests::process::signal;
 use rung_tests::wait::watch;
 use rung_tests::{Cluster, eventually, run};
 
@@ -37,13 +38,14 @@ fn place(operation: &Operation) -> (Option<String>, usize) {
 
 /// Ends the leader as a power cut does and starts it again once another one leads.
 /// Says whether it was up: what n1 knows may be of a moment ago.
-fn replace_leader(cluster: &mut Cluster) -> bool {
+fn replace_leader(cluster: &mut Cluster, paused: &mut Option<u32>) -> bool {
     let leader = cluster.leader();
     assert_ne!(leader, "n1", "it never votes");
     if !cluster.is_up(&leader) {
         return false;
     }
     cluster.kill(&leader);
+    paused.take().into_iter().for_each(|pid| signal(pid, "CONT"));
     eventually("another leads", SOON, || {
         cluster.status().cluster.leader.is_some_and(|now| now != leader)
     });
@@ -54,7 +56,18 @@ fn replace_leader(cluster: &mut Cluster) -> bool {
 /// Makes a change, kills the leader whenever a further step has begun, and sees the
 /// change through to the end that is expected.
 fn with_leaders_killed(cluster: &mut Cluster, end: OperationState, change: &[&str]) {
+    with_leaders_killed_while_paused(cluster, end, change, None);
+}
+
+/// The `paused` node stops until the first kill, so that a quick operation cannot finish earlier.
+fn with_leaders_killed_while_paused(
+    cluster: &mut Cluster,
+    end: OperationState,
+    change: &[&str],
+    paused: Option<&str>,
+) {
     let before = cluster.status().operations.last().map(|operation| operation.id);
+    let mut paused = paused.map(|node| cluster.pid(node)).inspect(|pid| signal(*pid, "STOP"));
     let mut command = cluster.ctl_command("n1", change);
     let ctl = std::thread::spawn(move || run(&mut command, PATIENCE));
     let (mut killed_at, mut ids) = (BTreeSet::new(), BTreeSet::new());
@@ -65,7 +78,7 @@ fn with_leaders_killed(cluster: &mut Cluster, end: OperationState, change: &[&st
             return Some(operation);
         }
         let place = place(&operation);
-        if !killed_at.contains(&place) && replace_leader(cluster) {
+        if !killed_at.contains(&place) && replace_leader(cluster, &mut paused) {
             killed_at.insert(place);
         }
         None
@@ -172,8 +185,11 @@ fn instances_are_moved_while_leaders_die_at_every_step() {
 fn roles_are_added_moved_and_taken_while_leaders_die_at_every_step() {
     let mut cluster = started();
     let done = OperationState::Done;
-    let third = without_role(&cluster, Role::Lb);
-    with_leaders_killed(&mut cluster, done, &["role", "add", &third, "lb"]);
+    let (taken, leader) = (with_role(&cluster, Role::Lb), cluster.leader());
+    let mut free = NAMES.into_iter().skip(1).map(str::to_owned);
+    let third = free.find(|it| !taken.contains(it) && *it != leader).expect("a free follower");
+    let add = ["role", "add", &third, "lb"];
+    with_leaders_killed_while_paused(&mut cluster, done, &add, Some(&third));
     assert!(with_role(&cluster, Role::Lb).contains(&third));
     let fourth = without_role(&cluster, Role::Lb);
     with_leaders_killed(&mut cluster, done, &["move", "lb", &fourth, "--from", &third]);
