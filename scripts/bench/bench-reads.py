@@ -27,7 +27,9 @@ def pgbench(url: str, *options: str) -> str:
 
 def measure(url: str, clients: str, seconds: str) -> float:
     output = pgbench(url, "--select-only", "--client", clients, "--time", seconds)
-    return float(re.findall(r"tps = (\d+)", output)[0])
+    if not (rate := re.search(r"tps = (\d+)", output)):
+        raise SystemExit(f"pgbench ran no transaction. Its {seconds} s include connecting {clients} clients; raise --seconds.")
+    return float(rate[1])
 
 
 def main() -> None:
