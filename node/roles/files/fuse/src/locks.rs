@@ -257,17 +257,19 @@ impl Volume {
         };
         let uploaded = async {
             let _lock = self.lock_inode(ino).await?;
-            let (is_author, has_failed) = self
-                .inodes()
-                .get(ino)?
-                .changes()
-                .map_or((false, false), |it| (it.authors.contains(&handle), it.has_failed));
+            let (is_author, failure) =
+                self.inodes().get(ino)?.changes().map_or((false, None), |it| {
+                    let failure = it.has_failed.then(|| it.rejected.unwrap_or(Errno::EIO));
+                    (it.authors.contains(&handle), failure)
+                });
             // A process that waits for the lock may have truncated the file by opening it.
-            if !is_author && (has_failed || !is_exclusive || self.stat(ino)?.size == 0) {
+            if !is_author && (failure.is_some() || !is_exclusive || self.stat(ino)?.size == 0) {
                 return Ok(());
             }
-            let result =
-                if has_failed { Err(Errno::EIO) } else { self.upload(ino, Trigger::Sync).await };
+            let result = match failure {
+                Some(error) => Err(error),
+                None => self.upload(ino, Trigger::Sync).await,
+            };
             if let Err(error) = result {
                 self.inodes().get(ino)?.reject(error);
             }

@@ -59,6 +59,17 @@ fn a_discarded_edit_is_reported_to_its_own_handle() {
 }
 
 #[test]
+fn an_unlock_keeps_the_error_of_a_rejected_edit() {
+    let Some(scene) = Scene::new() else { return };
+    fs::write(scene.a.join("f"), "old").unwrap();
+    let [author, bystander] = [(); 2].map(|()| open_to_edit(scene.a.join("f")));
+    author.lock_shared().and_then(|()| author.write_all_at(b"x", 0)).unwrap();
+    fs::write(scene.b.join("f"), "other").unwrap();
+    let results = [author.sync_all(), author.unlock(), bystander.set_len(1)];
+    assert_eq!(results.map(errno), [libc::ESTALE; 3]);
+}
+
+#[test]
 fn open_logs_and_new_files_are_uploaded_and_unfinished_rewrites_are_not() {
     let Some(scene) = Scene::new() else { return };
     let [rewritten, raced, log, new] =
