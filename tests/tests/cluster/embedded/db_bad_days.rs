@@ -216,6 +216,8 @@ fn an_only_copy_is_read_and_says_why_nothing_can_be_written_while_its_disk_is_fu
         assert!(run(row).is_err(), "there is no room");
         assert_eq!(count(), there, "what was refused is not there");
     }
+    let is_reported = || cluster.ctl(&["doctor"]).says("its disk is almost full");
+    eventually("the replica's state is published", SOON, is_reported);
     cluster.ctl(&["doctor"]).expect(1).saying("its disk is almost full").saying("reads continue");
     disk.free();
     eventually("it is written again", SOON, || run(row).is_ok());
