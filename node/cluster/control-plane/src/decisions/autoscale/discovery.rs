@@ -69,6 +69,8 @@ pub(super) fn discover(
     let has_timed_out =
         instances().any(|it| view.now_ms.saturating_sub(it.placed_ms) > window_ms.max(start_ms));
     match stored {
+        // The instance from the probation is about to stop, so it may not show every queue.
+        None if app.want(Some(worker)) == 0 => Discovery::Waiting,
         None if names.is_empty() && !has_timed_out => Discovery::Waiting,
         Some(stored) if *stored == names && names.len() >= MAX_DISCOVERED_QUEUES => Discovery::Full,
         Some(stored) if *stored == names => Discovery::Idle,

@@ -194,6 +194,17 @@ fn each_release_runs_once_and_its_queues_wake_it_under_any_leader() {
 }
 
 #[test]
+fn an_instance_that_outlives_its_probation_does_not_end_the_discovery() {
+    let mut shop = Shop::new(&[]);
+    let id = shop.start_worker();
+    shop.queue("mail").consumed_by = vec![id];
+    assert_eq!(shop.run(60), 1);
+    shop.queue("reports").consumed_by = vec![id];
+    assert_eq!(shop.run(320), 0);
+    assert_eq!(shop.watched(), ["mail", "reports"]);
+}
+
+#[test]
 fn a_worker_that_consumes_nothing_stays_until_a_queue_has_its_name() {
     let mut shop = Shop::new(&[]);
     assert_eq!(shop.run(1), 1);
