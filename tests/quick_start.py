@@ -31,8 +31,8 @@ SITE = "http://127.0.0.11:8080/"
 STOP = "scripts/launch.sh stop --dir .rung"
 # What is true by the time that a reader has typed a command.
 PRECONDITIONS = {
-    "ctl scale workers 0": "ctl explain workers -o json | grep 'No worker is needed'",
-    "ctl queue ls": "ctl queue ls | grep -E 'thumbnails +n. +20 '",
+    "ctl scale workers 0": ("ctl explain workers -o json", "No worker is needed"),
+    "ctl queue ls": ("ctl queue ls", "thumbnails +n. +20 "),
 }
 # For a part of a command: the output to wait for, and what the user then types.
 DIALOGS = {
@@ -95,7 +95,7 @@ class Terminal:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while not (match := re.search(pattern, self.unread, re.DOTALL)):
             assert not re.search(PROMPT, self.unread), f"the command did not print {pattern}"
-            assert time.monotonic() < deadline, f"timed out waiting for {pattern}"
+            assert time.monotonic() < deadline, f"timed out waiting for {pattern}: {self.unread[-800:]}"
             if select.select([self.terminal], [], [], 1)[0]:
                 text = os.read(self.terminal, 1 << 16).decode(errors="replace")
                 print(text, end="", flush=True)
@@ -134,7 +134,8 @@ class Pages(unittest.TestCase):
     def follow(self, steps):
         for command in steps:
             if command in PRECONDITIONS:
-                self.terminal.run(f"until {PRECONDITIONS[command]}; do sleep 1; done")
+                query, pattern = PRECONDITIONS[command]
+                self.terminal.run(f"until {query} | tee /dev/stderr | grep -qE '{pattern}'; do sleep 1; done")
             if command.startswith("ctl init"):
                 self.init_django_project(command)
             else:
