@@ -93,6 +93,9 @@ impl Forwarding<'_> {
         loop {
             let admitted = self.acquire(app, &tries, bound, record).await?;
             let Some(Admitted { mut at, mut slot }) = admitted else {
+                if tries.restore_skipped() {
+                    continue;
+                }
                 if tries.over_limit {
                     return Err(Refusal::Page(OUT_OF_STREAMS));
                 }

@@ -25,6 +25,8 @@ use crate::state::upstream::{ConnectError, Connection};
 #[derive(Default)]
 pub(crate) struct Tries {
     pub tried: Vec<InstanceId>,
+    /// The part of `tried` that was only skipped with its data center.
+    skipped: Vec<InstanceId>,
     /// Attempts that an instance may have seen.
     pub seen: u32,
     pub connect_failures: usize,
@@ -50,7 +52,18 @@ impl Tries {
         let (inside, outside): (Vec<_>, Vec<_>) = untried.partition(|it| it.dc == failed.dc);
         if outside.iter().any(|it| it.is_serving()) {
             self.tried.extend(inside.iter().map(|it| it.id));
+            self.skipped.extend(inside.iter().map(|it| it.id));
         }
+    }
+
+    /// Makes the skipped instances eligible again. Returns whether there were any.
+    pub fn restore_skipped(&mut self) -> bool {
+        let skipped = std::mem::take(&mut self.skipped);
+        if !skipped.is_empty() {
+            self.tried.retain(|id| !skipped.contains(id));
+            self.connect_failures = 0;
+        }
+        !skipped.is_empty()
     }
 }
 

@@ -244,6 +244,34 @@ async fn a_retry_leaves_the_data_center_of_a_suspected_node_if_it_can() {
 }
 
 #[tokio::test]
+async fn a_retry_returns_to_that_data_center_if_the_others_are_at_their_stream_limit() {
+    let ca = CertificateAuthority::create(ClusterId(7)).unwrap();
+    let own = mesh(&ca, 1, Arc::new(|_, _, _, _| {}));
+    let [two, three, four] = [2, 3, 4].map(|node| {
+        let owner = Owner::start(&ca, node);
+        own.set_peer(NodeId(node), owner.mesh.local_addr());
+        owner
+    });
+    let budget = four.mesh.budgets().remove(0);
+    let _all = budget.try_take(rung_budget::Tenant::NODE, budget.usage().max).unwrap();
+    let balancer = Balancer::start(config(), Some(own)).unwrap();
+    let next = Instance::answering("next").await;
+    two.hangs.store(true, SeqCst);
+    three.has(2, next.address);
+    let at = |dc: &str, id, node| Target { dc: dc.into(), ..remote(id, node) };
+    let west = (3..=9).map(|id| at("west", id, 4));
+    balancer.update(table(west.chain([at("east", 1, 2), at("east", 2, 3)]).collect())).await;
+    let avoid_others = |avoid| [3, 4].map(|node| balancer.avoid_node(NodeId(node), avoid));
+    avoid_others(true);
+    let mut client = Client::connect(&balancer).await;
+    client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    eventually("it waits", || two.streams.load(SeqCst) == 1).await;
+    avoid_others(false);
+    balancer.avoid_node(NodeId(2), true);
+    assert_eq!(within(client.response()).await.unwrap().text(), "next");
+}
+
+#[tokio::test]
 async fn upgrades_pass_the_mesh_on_a_stream_of_their_own() {
     let (balancer, two, _three) = cluster();
     let instance = Instance::start(|mut upstream| async move {
