@@ -45,7 +45,8 @@ impl Link {
     fn sample(&mut self, received: u64, peer: MemberState, timeout: Duration) {
         if received > self.received {
             (self.silence, self.is_cut) = (Duration::ZERO, false);
-        } else if received == self.received {
+        } else if received == self.received && peer == MemberState::Alive {
+            // Gossip can report a suspect alive again before its next bytes arrive.
             self.silence += INTERVAL;
         }
         self.received = received;
@@ -99,5 +100,18 @@ mod tests {
         assert!(!is_cut(&[5, 5, 5, 5, 5], MemberState::Suspect));
         assert!(is_cut(&[5, 5, 5, 5, 5, 2, 0], MemberState::Alive), "connections time out");
         assert!(!is_cut(&[5, 5, 5, 5, 5, 0, 1], MemberState::Alive));
+    }
+
+    #[test]
+    fn the_silence_of_a_suspect_does_not_cut_its_link_when_it_returns() {
+        let mut link = Link::default();
+        let mut is_cut_after = |samples, peer| {
+            (0..samples).for_each(|_| link.sample(0, peer, TIMEOUT));
+            link.is_cut
+        };
+        assert!(!is_cut_after(1, MemberState::Alive));
+        assert!(!is_cut_after(6, MemberState::Suspect));
+        assert!(!is_cut_after(2, MemberState::Alive));
+        assert!(is_cut_after(1, MemberState::Alive));
     }
 }
