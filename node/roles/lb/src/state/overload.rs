@@ -10,7 +10,7 @@ pub(crate) mod admission;
 mod departures;
 mod fair_queue;
 pub(crate) mod limiter;
-mod pace;
+mod reserve;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod slots;

@@ -9,8 +9,8 @@ use super::window::{Entry, RouteKey, Window};
 
 /// A client that leaves sooner has changed its mind, as in a type-ahead search.
 pub const MIN_PATIENCE_MS: u64 = 1_000;
-/// While the window is full, a failed search for a route below its pace is repeated this often.
-const SEARCH_INTERVAL_MS: u64 = 10;
+/// How long a request waits for the window before it may use the reserve.
+const HOLD_MS: u64 = 1_500;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Applicant {
@@ -29,17 +29,17 @@ pub struct Grant {
 }
 
 pub struct Admission<T> {
-    queue: FairQueue<(Applicant, Class, T)>,
+    /// Each request with the time at which it was queued.
+    queue: FairQueue<(Applicant, Class, u64, T)>,
     departures: Departures,
     visits: Visits,
     pub window: Window,
-    next_search_ms: u64,
 }
 
 impl<T> Default for Admission<T> {
     fn default() -> Self {
         let (queue, departures, visits, window) = Default::default();
-        Self { queue, departures, visits, window, next_search_ms: 0 }
+        Self { queue, departures, visits, window }
     }
 }
 
@@ -59,12 +59,8 @@ impl<T> Admission<T> {
 
     /// Admits a request that has found a free slot, if the window has space for it.
     pub fn admit(&mut self, applicant: Applicant, now_ms: u64) -> Option<Grant> {
-        let is_overloaded = self.is_overloaded(now_ms);
-        self.window.expire(is_overloaded, now_ms);
-        // Queued requests get a route's pace first, or new ones would starve them.
-        let keeps_pace =
-            !is_overloaded && self.len() == 0 && self.window.is_below_pace(applicant.route, now_ms);
-        if !keeps_pace && !self.window.admits(applicant.route, now_ms) {
+        self.window.expire(self.is_overloaded(now_ms), now_ms);
+        if !self.window.admits(applicant.route, now_ms) {
             self.window.hold(now_ms);
             return None;
         }
@@ -72,25 +68,26 @@ impl<T> Admission<T> {
     }
 
     pub fn push(&mut self, applicant: Applicant, waiter: T, now_ms: u64) -> Ticket {
+        self.window.reserve.count_queued(now_ms);
         let class = self.visits.classify(applicant.client, applicant.cookie, now_ms);
-        self.queue.push((class, applicant.client), (applicant, class, waiter), now_ms)
+        self.queue.push((class, applicant.client), (applicant, class, now_ms, waiter), now_ms)
     }
 
-    /// Removes the next request that an instance `accepts`, and for which the window has space.
+    /// Removes the next request that an instance `accepts`, if the window or its reserve has space.
     pub fn pop(&mut self, now_ms: u64, accepts: impl Fn(&T) -> bool) -> Option<(T, Grant)> {
         let is_overloaded = self.is_overloaded(now_ms);
         self.queue.set_overloaded(is_overloaded);
         self.window.expire(is_overloaded, now_ms);
         let is_full = self.window.is_full(now_ms);
-        if is_full && (is_overloaded || now_ms < self.next_search_ms) {
+        if is_full && (is_overloaded || !self.window.has_reserve(now_ms)) {
             return None;
         }
-        let has_space = |route| !is_full || self.window.is_below_pace(route, now_ms);
-        let next = self.queue.pop(|it| has_space(it.0.route) && accepts(&it.2));
-        if is_full && next.is_none() {
-            self.next_search_ms = now_ms + SEARCH_INTERVAL_MS;
+        let (applicant, class, _, waiter) = self.queue.pop(|(.., since_ms, waiter)| {
+            (!is_full || now_ms >= since_ms + HOLD_MS) && accepts(waiter)
+        })?;
+        if is_full {
+            self.window.reserve.take_token(now_ms);
         }
-        let (applicant, class, waiter) = next?;
         Some((waiter, self.grant(applicant, class, now_ms)))
     }
 

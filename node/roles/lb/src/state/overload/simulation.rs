@@ -30,6 +30,14 @@ fn a_healthy_site_loses_no_request_to_the_queue() {
     assert!(seeds.is_empty(), "{seeds:?}");
 }
 
+#[test]
+fn neither_a_slowing_outside_api_nor_the_reserve_starves_a_request() {
+    for seed in [500_004_358, 500_005_116, 500_006_443, 500_005_761] {
+        let (site, requests) = Site::generate(seed, false);
+        assert!(!run(&site, &requests, true).contains(&None), "{seed}");
+    }
+}
+
 /// The share of the workers' time that served a client, from 30 s into the crowd.
 fn useful_share(seed: u64, has_queue: bool) -> f64 {
     let (site, requests) = Site::generate(seed, true);

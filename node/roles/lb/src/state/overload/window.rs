@@ -7,13 +7,13 @@
 //! That limit is an experiment. An outside API that slows down looks the same at first, but there
 //! a limit reduces the completions, and is lifted. Routes that respond promptly are not limited.
 //!
-//! A slow route shows that result too late. Until clients leave, each route therefore keeps its
-//! usual [`Pace`], which the app has shown that it can serve.
+//! A slow route shows that result too late. Until clients leave, a request that has been held for
+//! long can therefore pass on the [`Reserve`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::pace::Pace;
+use super::reserve::{Count, Reserve};
 
 /// Without a limit, a request joins the backlog once it has taken this long.
 pub const SLOW_MS: u64 = 250;
@@ -57,7 +57,7 @@ struct Route {
     responded_ms: u64,
     /// Rises when it is as late as the app, and falls when it is prompt while the app is late.
     lateness: i8,
-    pace: Pace,
+    requests: Count,
 }
 
 impl Route {
@@ -65,7 +65,7 @@ impl Route {
         self.lateness < 0
     }
 
-    /// Whether its pace counts requests when they are sent, because responses lag too far.
+    /// Whether its requests are counted when they are sent, because responses lag too far.
     /// Responses are the safer measure, since their rate cannot exceed the app's capacity.
     fn counts_early(&self) -> bool {
         self.usual_ms >= TARGET_DELAY_MS
@@ -175,6 +175,7 @@ pub struct Window {
     delays: [f64; 3],
     trend: Option<Trend>,
     limit: Option<Limit>,
+    pub reserve: Reserve,
 }
 
 impl Window {
@@ -209,9 +210,10 @@ impl Window {
             }
     }
 
-    /// Whether the route has had fewer requests than it usually does.
-    pub fn is_below_pace(&self, route: RouteKey, now_ms: u64) -> bool {
-        self.routes.get(&route).is_some_and(|route| route.pace.is_due(now_ms))
+    /// Whether a request can pass a full window.
+    pub fn has_reserve(&mut self, now_ms: u64) -> bool {
+        let limited = self.routes.values().filter(|route| !route.bypasses_backlog());
+        self.reserve.has_token(limited.map(|route| route.requests), now_ms)
     }
 
     /// Notes that a request is waiting for the window.
@@ -224,11 +226,8 @@ impl Window {
     /// Adds a request to the backlog: when it is sent under a limit, or else after [`SLOW_MS`].
     pub fn enter(&mut self, route: RouteKey, sent_ms: u64) -> Entry {
         self.entries += 1;
-        if let Some(route) = self.routes.get_mut(&route) {
-            if route.counts_early() {
-                route.pace.count(self.trend.is_none(), sent_ms);
-            }
-            route.pace.take(sent_ms);
+        if let Some(route) = self.routes.get_mut(&route).filter(|route| route.counts_early()) {
+            self.reserve.count(&mut route.requests, self.trend.is_none(), sent_ms);
         }
         let entry = Entry { sent_ms, number: self.entries, route };
         if !self.routes.get(&route).is_some_and(Route::bypasses_backlog) {
@@ -307,11 +306,11 @@ impl Window {
         }
         // A new route may already have waited in the backlog.
         let usual_ms = (now_ms.saturating_sub(entry.sent_ms) as f64 - app_delay_ms).max(0.0);
-        let pace = Pace::new(now_ms);
-        let new = Route { usual_ms, answered_ms: 0, responded_ms: now_ms, lateness: 0, pace };
+        let requests = Count::default();
+        let new = Route { usual_ms, answered_ms: 0, responded_ms: now_ms, lateness: 0, requests };
         let route = self.routes.entry(entry.route).or_insert(new);
         if entry.number == 0 || !route.counts_early() {
-            route.pace.count(self.trend.is_none(), now_ms);
+            self.reserve.count(&mut route.requests, self.trend.is_none(), now_ms);
         }
         // A slow request beside quick ones of its route is slow by nature.
         route.answered_ms = route.answered_ms.max(entry.sent_ms);

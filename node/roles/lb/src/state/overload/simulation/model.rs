@@ -168,6 +168,8 @@ impl Model<'_> {
             self.queues[request.balancer].remove(ticket);
         } else {
             self.after(TICK, Event::Tick(id));
+            // The slot that the request could not use is passed on.
+            self.dispatch(request.balancer);
         }
     }
 
