@@ -295,6 +295,18 @@ impl Hands {
         std::iter::once(0).chain(others.filter(exists)).collect()
     }
 
+    /// The shards that have slots, or are about to get some.
+    fn shards_with_slots(&self) -> Vec<u16> {
+        let mut shards = self.shards();
+        if let Some(database) = self.directory.borrow().databases.get(&self.database) {
+            let maps = [&database.slots, &database.assigned];
+            let has_slots =
+                |shard| maps.iter().any(|it| it.get(&shard).is_some_and(|it| !it.is_empty()));
+            shards.retain(|shard| *shard == 0 || has_slots(*shard));
+        }
+        shards
+    }
+
     fn owner(&self, slot: u16) -> Option<u16> {
         let directory = self.directory.borrow();
         let slots = &directory.databases.get(&self.database)?.slots;

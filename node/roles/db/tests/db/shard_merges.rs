@@ -79,6 +79,19 @@ fn a_copy_follows_its_rows() {
 }
 
 #[test]
+fn a_read_of_all_shards_does_not_wait_for_an_empty_one() {
+    let (sharded, ..) = emptied_shard();
+    change_directory(&sharded, |directory| {
+        let place = directory.databases.get_mut("app/1").unwrap().shards.get_mut(&0).unwrap();
+        (place.primary, place.local, place.copies) = (None, None, Vec::new());
+    });
+    let waits = || sharded.cluster.nodes[0].server().statistics().counters().waited_for_primary;
+    let (mut client, before) = (sharded.client(), waits());
+    assert_eq!(client.value("SELECT count(*) FROM items"), "20");
+    assert_eq!(waits(), before);
+}
+
+#[test]
 fn a_transaction_on_the_remaining_shard_continues() {
     let (sharded, id, _) = emptied_shard();
     let mut client = sharded.client();

@@ -115,9 +115,12 @@ impl Hands {
         deadline: Instant,
     ) -> Result<Vec<Answer>, SqlError> {
         let until = deadline.min(Instant::now() + PATIENCE);
+        let mut is_first = true;
         loop {
             let shards = match (table.is_keyed, self.snapshots.held.is_empty()) {
                 (false, _) => vec![0],
+                // An empty shard without a primary must not delay the read.
+                (true, true) if std::mem::take(&mut is_first) => self.shards_with_slots(),
                 (true, true) => self.shards(),
                 (true, false) => self.snapshots.held.keys().copied().collect(),
             };
