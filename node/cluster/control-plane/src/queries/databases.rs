@@ -24,7 +24,7 @@ use crate::state::{ShardRecord, State};
 pub use blobs::Blobs;
 pub(crate) use missing_votes::missing_votes;
 pub use spread::shards_told;
-pub(crate) use spread::{rows_that_would_go, slots_in_place, slots_placed};
+pub(crate) use spread::{new_shards_ready, rows_that_would_go, slots_in_place, slots_placed};
 pub use votes::best_voters;
 pub(crate) use votes::voter_count;
 

@@ -154,6 +154,11 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             Err(progress) => progress,
         },
         Work::Split { database, shards } => split::progress(operation.id, database, *shards, state),
+        Work::SlotsPlaced { database }
+            if operation.kind == "shard-split" && !operation.has_moved_rows() =>
+        {
+            databases::new_shards_ready(database, operation.undoing, state, view)
+        }
         Work::Run { .. } => runs::progress(step.run, state, view),
         work => progress(work, operation.undoing, state, view),
     };

@@ -23,7 +23,7 @@ pub(crate) fn missing_votes(stores: &[String], state: &State, view: &View) -> Op
     missing.min_by_key(|it| !it.is_pending)
 }
 
-fn of_shard(
+pub(super) fn of_shard(
     store: &DatabaseRecord,
     shard: &ShardRecord,
     state: &State,

@@ -3,6 +3,7 @@
 use rung_api::soft::ShardStatus;
 use rung_proto::{Code, Failure};
 
+use super::missing_votes;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
@@ -65,6 +66,32 @@ pub(crate) fn rows_that_would_go(
             None => Some(format!("shard {shard} has no primary to confirm that it is empty")),
         }
     })
+}
+
+/// The wait of a split that has not assigned any slots yet.
+///
+/// A new shard starts with one voter, whose loss would take the moved rows with it. A rollback does
+/// not need the new shard, which may never get a primary again.
+pub(crate) fn new_shards_ready(
+    database: &str,
+    undoing: bool,
+    state: &State,
+    view: &View,
+) -> Progress {
+    let progress = slots_placed(database, state, view);
+    let Some(record) = state.databases.get(database) else { return progress };
+    let wanted = record.slots_by_shard();
+    let mut new = record.shards.iter().filter(|it| wanted.get(it.0).is_none_or(Vec::is_empty));
+    match progress {
+        _ if undoing && new.any(|(_, shard)| view.serving_primary(shard.group).is_none()) => {
+            Progress::Reached
+        }
+        Progress::Reached if !undoing => new
+            .filter_map(|(_, shard)| missing_votes::of_shard(record, shard, state, view))
+            .find(|missing| missing.is_pending)
+            .map_or(Progress::Reached, |missing| Progress::Waiting(missing.summary)),
+        progress => progress,
+    }
 }
 
 pub(crate) fn slots_placed(database: &str, state: &State, view: &View) -> Progress {

@@ -3,7 +3,7 @@ use rung_proto::NodeId;
 
 use super::*;
 use crate::apply::Machine;
-use crate::decisions::databases::tests::{last_operation, settle, with_database};
+use crate::decisions::databases::tests::{copies_follow, last_operation, settle, with_database};
 use crate::plans::{Prepared, plan};
 use crate::reconcile::operation::advance;
 use crate::samples::{Applies, proposal};
@@ -52,6 +52,42 @@ fn with_split_on(dcs: &[&str]) -> (Machine, View) {
     say(["0-16383", ""], &mut view);
     settle(&mut machine, &mut view);
     (machine, view)
+}
+
+/// A split on three nodes, whose new shard has a primary but no other voter yet.
+fn with_one_voter() -> (Machine, View, NodeId) {
+    let (mut machine, mut view) = with_database(&["east", "east", "east"]);
+    let change = ShardChange::Split { shard: None };
+    let change = Change::Shards { database: "photos".to_owned(), change };
+    let new = plan(&change, Prepared::default(), &machine.state, &view).unwrap().unwrap();
+    machine.run(Command::StartOperation(Box::new(new))).unwrap();
+    view.now_ms = 1_000_000;
+    settle(&mut machine, &mut view);
+    let shard = &machine.state.databases["photos"].shards[&1];
+    let (group, founder) = (shard.group, shard.founder.unwrap());
+    let replicas = view.soft.values_mut().flat_map(|soft| &mut soft.databases);
+    replicas.filter(|it| it.group == group).for_each(|it| it.voters = vec![founder]);
+    tell(["0-16383", ""], view.now_ms, &mut machine, &mut view);
+    (machine, view, founder)
+}
+
+#[test]
+fn no_row_moves_to_a_shard_before_its_replicas_vote() {
+    let (mut machine, mut view, _) = with_one_voter();
+    assert!(!last_operation(&machine).has_moved_rows());
+    copies_follow(&machine, &mut view);
+    run_leader(view.now_ms, &mut machine, &mut view);
+    assert!(last_operation(&machine).has_moved_rows());
+}
+
+#[test]
+fn a_split_whose_new_shard_is_lost_rolls_back_after_one_timeout() {
+    let (mut machine, mut view, founder) = with_one_voter();
+    view.soft.get_mut(&founder).unwrap().databases.retain(|it| it.voters != [founder]);
+    view.soft.get_mut(&NodeId(1)).unwrap().shards.truncate(1);
+    run_leader(view.now_ms + 121_000, &mut machine, &mut view);
+    assert_eq!(last_operation(&machine).state, OperationState::RolledBack);
+    assert_eq!(machine.state.databases["photos"].shards.len(), 1);
 }
 
 #[test]
