@@ -22,7 +22,7 @@ use crate::queries::lifecycle::ReplicaState;
 use crate::queries::view::View;
 use crate::state::{ShardRecord, State};
 pub use blobs::Blobs;
-pub(crate) use missing_votes::missing_votes;
+pub(crate) use missing_votes::{MissingVotes, missing_votes};
 pub use spread::shards_told;
 pub(crate) use spread::{new_shards_ready, rows_that_would_go, slots_in_place, slots_placed};
 pub use votes::best_voters;

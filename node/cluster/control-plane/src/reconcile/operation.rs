@@ -92,6 +92,16 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         }
         return Some(start);
     }
+    let waited = view.now_ms.saturating_sub(step.started_ms.max(step.reached_ms));
+    let wait_or_warn = |databases::MissingVotes { summary, is_pending }| {
+        if is_pending && waited < step.budget_ms {
+            return (summary != step.note).then(|| update(StepState::Running, summary));
+        }
+        let note = format!(
+            "warning: {summary}, so it may not survive the loss of a node; see `ctl doctor`"
+        );
+        Some(update(StepState::Done, note))
+    };
     let progress = match &step.work {
         Work::ChooseSurvivor { database, shard, generation } => {
             match recovery::choose(database, *shard, *generation, state, view) {
@@ -119,18 +129,7 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         }
         Work::ReplicasVote { stores } => match databases::missing_votes(stores, state, view) {
             None => Progress::Reached,
-            Some(missing)
-                if missing.is_pending && view.now_ms < step.started_ms + step.budget_ms =>
-            {
-                Progress::Waiting(missing.summary)
-            }
-            Some(missing) => {
-                let note = format!(
-                    "warning: {}, so it may not survive the loss of a node; see `ctl doctor`",
-                    missing.summary
-                );
-                return Some(update(StepState::Done, note));
-            }
+            Some(missing) => return wait_or_warn(missing),
         },
         Work::Watch(watch) => {
             let converged = Work::Converged {
@@ -157,7 +156,10 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
         Work::SlotsPlaced { database }
             if operation.kind == "shard-split" && !operation.has_moved_rows() =>
         {
-            databases::new_shards_ready(database, operation.undoing, state, view)
+            match databases::new_shards_ready(database, operation.undoing, state, view) {
+                Ok(progress) => progress,
+                Err(missing) => return wait_or_warn(missing),
+            }
         }
         Work::Run { .. } => runs::progress(step.run, state, view),
         work => progress(work, operation.undoing, state, view),
@@ -180,8 +182,6 @@ fn next_update(operation: &OperationRecord, state: &State, view: &View) -> Optio
             Some(StepUpdate { failure: Some(failure), ..update(StepState::Failed, note) })
         }
         Progress::Waiting(note) => {
-            let since = step.started_ms.max(step.reached_ms);
-            let waited = view.now_ms.saturating_sub(since);
             let got_further = reached(step, state, view) > step.reached;
             if !got_further && waited > step.budget_ms && !is_moving(&step.work, state, view) {
                 let failure = match step.work {

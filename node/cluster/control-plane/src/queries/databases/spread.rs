@@ -3,7 +3,7 @@
 use rung_api::soft::ShardStatus;
 use rung_proto::{Code, Failure};
 
-use super::missing_votes;
+use super::missing_votes::{self, MissingVotes};
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
@@ -68,7 +68,7 @@ pub(crate) fn rows_that_would_go(
     })
 }
 
-/// The wait of a split that has not assigned any slots yet.
+/// The wait of a split that has not assigned any slots yet: for the schema, and then for votes.
 ///
 /// A new shard starts with one voter, whose loss would take the moved rows with it. A rollback does
 /// not need the new shard, which may never get a primary again.
@@ -77,20 +77,20 @@ pub(crate) fn new_shards_ready(
     undoing: bool,
     state: &State,
     view: &View,
-) -> Progress {
+) -> Result<Progress, MissingVotes> {
     let progress = slots_placed(database, state, view);
-    let Some(record) = state.databases.get(database) else { return progress };
+    let Some(record) = state.databases.get(database) else { return Ok(progress) };
     let wanted = record.slots_by_shard();
     let mut new = record.shards.iter().filter(|it| wanted.get(it.0).is_none_or(Vec::is_empty));
     match progress {
         _ if undoing && new.any(|(_, shard)| view.serving_primary(shard.group).is_none()) => {
-            Progress::Reached
+            Ok(Progress::Reached)
         }
         Progress::Reached if !undoing => new
             .filter_map(|(_, shard)| missing_votes::of_shard(record, shard, state, view))
-            .find(|missing| missing.is_pending)
-            .map_or(Progress::Reached, |missing| Progress::Waiting(missing.summary)),
-        progress => progress,
+            .min_by_key(|missing| !missing.is_pending)
+            .map_or(Ok(Progress::Reached), Err),
+        progress => Ok(progress),
     }
 }
 

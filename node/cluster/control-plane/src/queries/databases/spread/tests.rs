@@ -6,7 +6,7 @@ use crate::apply::Machine;
 use crate::decisions::databases::tests::{copies_follow, last_operation, settle, with_database};
 use crate::plans::{Prepared, plan};
 use crate::reconcile::operation::advance;
-use crate::samples::{Applies, proposal};
+use crate::samples::{Applies, kill, proposal};
 
 /// Shard 0 and shard 1 of the only database say that they have these slots.
 fn say(slots: [&str; 2], view: &mut View) {
@@ -78,6 +78,30 @@ fn no_row_moves_to_a_shard_before_its_replicas_vote() {
     copies_follow(&machine, &mut view);
     run_leader(view.now_ms, &mut machine, &mut view);
     assert!(last_operation(&machine).has_moved_rows());
+}
+
+fn assert_moves_with_warning(machine: &Machine, votes: &str) {
+    let split = last_operation(machine);
+    assert!(split.has_moved_rows() && !split.undoing, "{split:?}");
+    let note = &split.steps[1].note;
+    assert!(note.starts_with(&format!("warning: photos has {votes} voters")), "{note}");
+}
+
+#[test]
+fn a_split_warns_if_a_replica_stalls() {
+    let (mut machine, mut view, _) = with_one_voter();
+    run_leader(view.now_ms + 121_000, &mut machine, &mut view);
+    assert_moves_with_warning(&machine, "1 of 3");
+}
+
+#[test]
+fn a_split_warns_at_once_if_a_replica_is_down() {
+    let (mut machine, mut view, founder) = with_one_voter();
+    copies_follow(&machine, &mut view);
+    // Node 1 reports the shards.
+    kill(&mut view, if founder == NodeId(3) { 2 } else { 3 });
+    run_leader(view.now_ms, &mut machine, &mut view);
+    assert_moves_with_warning(&machine, "2 of 3");
 }
 
 #[test]
