@@ -9,7 +9,7 @@ use rung_test_support::size;
 use rung_tests::app::Hello;
 use rung_tests::cluster::SOON;
 use rung_tests::process::signal;
-use rung_tests::{Builder, Cluster, eventually, run};
+use rung_tests::{Builder, Cluster, eventually, run, until};
 
 /// A voter that is lost is replaced within this, a grace of 3 s included.
 const REPLACED: Duration = Duration::from_secs(20);
@@ -209,6 +209,22 @@ fn voters_notice_that_the_process_of_their_leader_has_ended() {
         let log = std::fs::read_to_string(cluster.log(&last)).unwrap_or_default();
         log.contains("the leader's process has exited")
     });
+}
+
+// test: slice
+#[test]
+fn a_leader_without_a_majority_is_not_reported_as_the_leader() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    let leader = cluster.leader();
+    let others: Vec<_> = cluster.running().into_iter().filter(|node| *node != leader).collect();
+    cluster.kill_all(&others);
+    let status = until("both are down", SOON, || {
+        let status = cluster.status_of(&leader)?;
+        let down = status.nodes.iter().filter(|it| it.state == NodeState::Down);
+        (down.count() == 2).then_some(status)
+    });
+    assert_eq!(status.cluster.leader, None);
+    assert!(status.nodes.iter().all(|it| it.control == ControlRole::Voter));
 }
 
 // test: slice

@@ -55,9 +55,10 @@ pub fn status(me: NodeId, state: &State, view: &View) -> Status {
     }
 }
 
-/// Who leads, unless it is known to be gone: then nobody is known to lead.
+/// The control leader, unless it is down or has lost its majority. Raft reports it in both cases.
 fn leader(view: &View) -> Option<NodeId> {
-    view.leader.filter(|leader| view.is_up(*leader))
+    let voters_up = view.voters.iter().filter(|voter| view.is_up(**voter)).count();
+    view.leader.filter(|leader| view.is_up(*leader) && voters_up * 2 > view.voters.len())
 }
 
 fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
