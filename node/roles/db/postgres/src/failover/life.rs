@@ -342,6 +342,7 @@ impl Life {
 
     pub async fn step_down(&mut self, term: u64) -> Result<(), Problem> {
         if let Ok(admin) = self.admin_in(Mode::Primary).await {
+            self.record_damage(&admin).await;
             // The more is on the disk, the sooner it ends.
             let _ = timeout(CHECKPOINT, admin.checkpoint()).await;
             // While clients wait, copies get the last segment twice more from its start.

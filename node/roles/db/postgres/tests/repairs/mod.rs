@@ -7,7 +7,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::time::{sleep, timeout};
 
 use crate::at_work;
-use crate::lab::{LEASE, Lab};
+use crate::lab::{LEASE, Lab, Load};
 
 const STALL: Duration = Duration::from_secs(1);
 
@@ -149,30 +149,46 @@ async fn a_primary_that_accepts_no_connection_is_replaced() {
     lab.check(&load.stop().await).await;
 }
 
+/// Creates the table `d{node}`, damages its page on that node, and reads it there.
+async fn read_a_damaged_page(lab: &Lab, load: &Load, node: u64) {
+    lab.ask(&format!("CREATE TABLE d{node} (n int)")).await.unwrap();
+    let location = format!(
+        "SELECT oid::int, pg_relation_filenode('d{node}')::int FROM pg_database \
+         WHERE datname = current_database()"
+    );
+    let (database, table) = lab.ask(&location).await.unwrap()[0];
+    let exists = format!("SELECT 0, 0 FROM pg_class WHERE relname = 'd{node}'");
+    while lab.ask_server(node, &exists).await.is_empty() {
+        load.go_on_for(1).await;
+    }
+    let file = lab.data(node).join(format!("base/{database}/{table}"));
+    std::fs::write(&file, [1; 8192]).unwrap();
+    let read = format!(
+        "DO $$ BEGIN PERFORM * FROM d{node}; EXCEPTION WHEN data_corrupted THEN NULL; END $$"
+    );
+    lab.ask_server(node, &read).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn a_replica_or_primary_that_reads_a_damaged_page_is_rebuilt() {
     let (lab, load) = at_work(1, 10).await;
     for node in [2, 1] {
-        lab.ask(&format!("CREATE TABLE d{node} (n int)")).await.unwrap();
-        let location = format!(
-            "SELECT oid::int, pg_relation_filenode('d{node}')::int FROM pg_database \
-             WHERE datname = current_database()"
-        );
-        let (database, table) = lab.ask(&location).await.unwrap()[0];
-        let exists = format!("SELECT 0, 0 FROM pg_class WHERE relname = 'd{node}'");
-        while lab.ask_server(node, &exists).await.is_empty() {
-            load.go_on_for(1).await;
-        }
-        let file = lab.data(node).join(format!("base/{database}/{table}"));
-        std::fs::write(&file, [1; 8192]).unwrap();
-        let read = format!(
-            "DO $$ BEGIN PERFORM * FROM d{node}; EXCEPTION WHEN data_corrupted THEN NULL; END $$"
-        );
-        lab.ask_server(node, &read).await;
+        read_a_damaged_page(&lab, &load, node).await;
         lab.until(node, |it| !matches!(it, Doing::Follows { .. } | Doing::Leads { .. })).await;
         lab.until(node, follows).await;
         assert_eq!(lab.ask_server(node, &format!("SELECT n, n FROM d{node}")).await, []);
     }
+    lab.check(&load.stop().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn a_primary_that_hands_over_right_after_it_read_a_damaged_page_is_rebuilt() {
+    let (lab, load) = at_work(1, 10).await;
+    read_a_damaged_page(&lab, &load, 1).await;
+    lab.wish(2);
+    lab.until(1, follows).await;
+    assert_eq!(lab.ask_server(1, "SELECT n, n FROM d1").await, []);
     lab.check(&load.stop().await).await;
 }

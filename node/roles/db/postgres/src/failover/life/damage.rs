@@ -5,7 +5,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
+use super::{LOOK, Life};
 use crate::SUPERUSER;
 use crate::failover::protocol::{Defect, Report};
 use crate::server::account::account;
@@ -49,6 +51,25 @@ pub async fn watch_defects(
         let defect =
             is_damaged.then_some(Defect::Damage).or(missing.clone().map(Defect::MissingExtensions));
         report.send_if_modified(|it| std::mem::replace(&mut it.defect, defect) != it.defect);
+    }
+}
+
+impl Life {
+    /// Records the damage of a primary that is about to hand over. Its restart as a replica
+    /// erases the server's own record.
+    pub(super) async fn record_damage(&mut self, primary: &Admin) {
+        let is_damaged = self.report().defect == Some(Defect::Damage)
+            || matches!(timeout(LOOK, primary.ask(HAS_FAILURE)).await, Ok(Ok(Some(_))));
+        if !is_damaged {
+            return;
+        }
+        // A full disk must not prevent the handover.
+        if let Err(problem) = self.config.home.set_damaged(true) {
+            tracing::warn!(role = "db", %problem, "cannot record a damaged page");
+        }
+        if self.health.may_repair_damage() && timeout(LOOK, has_spare(primary)).await == Ok(true) {
+            self.health.request_rebuild();
+        }
     }
 }
 
