@@ -175,6 +175,10 @@ impl GroupLog {
             ));
         }
         let vote: Option<Ballot> = value(&state.meta, key::VOTE)?;
+        // After a reversion, a term can have a second leader. openraft would reject it forever if
+        // the vote of a dropped log still counted as granted to the first.
+        let vote =
+            vote.map(|it| Ballot { granted: it.granted && !is_without_replica(&state), ..it });
         let committed: Option<Position> = value(&state.meta, key::COMMITTED)?;
         let purged: Option<Position> = value(&state.meta, key::PURGED)?;
         // The record is written before the purge, and a crash may come between.

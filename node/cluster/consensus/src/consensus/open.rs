@@ -84,7 +84,8 @@ impl Consensus {
         let runs = replica.runs();
         let leases = self.0.leases.get().cloned();
         // This replica may have made a promise before it was closed.
-        let followed = log.ballot().filter(|it| it.granted && it.node != shared.node);
+        let followed =
+            log.ballot().filter(|it| (it.granted || log.was_dropped()) && it.node != shared.node);
         if let Some((ballot, leases)) = followed.zip(leases.as_ref()) {
             log.promise().extend(ballot.term, tokio::time::Instant::now() + leases.max);
         }

@@ -126,3 +126,21 @@ fn who_is_left_alone_in_a_group_leads_it_after_a_restart() {
         });
     }
 }
+
+/// Only a reverted disk gives a term two leaders. Here two nodes found the group instead.
+#[test]
+fn a_dropped_replica_follows_another_leader_of_the_term_that_it_led() {
+    block_on(0, async {
+        let cluster = Cluster::new(0, 2, Bug::None, config());
+        for id in cluster.ids() {
+            cluster.start(id).await;
+            let life = cluster.life(id).unwrap();
+            life.consensus.initialize(&life.group, &BTreeSet::from([id])).await.unwrap();
+            life.group.status().wait_for(|it| it.is_leader() && it.term == 1).await.unwrap();
+        }
+        cluster.drop_replica(SECOND).await;
+        let leader = cluster.life(FIRST).unwrap().group;
+        leader.add_learner(SECOND, PATIENCE).await.unwrap();
+        leader.wait_until_caught_up(SECOND, PATIENCE).await.unwrap();
+    });
+}
