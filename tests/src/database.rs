@@ -5,7 +5,7 @@ use std::time::Duration;
 use rung_api::{DatabaseReplica, DatabaseShard, DatabaseUrl, Status};
 
 use crate::cluster::{Cluster, SOON};
-use crate::process::run;
+use crate::process::{Run, run};
 use crate::sql::Door;
 use crate::wait::{eventually, until};
 use crate::workload::Doors;
@@ -108,11 +108,20 @@ impl Cluster {
     /// When the node has none, or the query fails.
     #[track_caller]
     pub fn ask_server(&self, node: &str, query: &str) -> String {
+        self.query_server(node, query).expect(0).stdout.trim().to_owned()
+    }
+
+    /// Like [`Self::ask_server`], for a server that may be stopped.
+    ///
+    /// # Panics
+    /// When the node has none.
+    #[track_caller]
+    pub fn query_server(&self, node: &str, query: &str) -> Run {
         let mut homes = std::fs::read_dir(self.data(node).join("pg")).expect("servers").flatten();
         let sockets = homes.next().expect("a server").path().join("run");
         let mut psql = std::process::Command::new("psql");
         psql.arg("-h").arg(sockets).args(["-XAt", "-U", "rung_node", "-c", query, "postgres"]);
-        crate::run(&mut psql, SOON).expect(0).stdout.trim().to_owned()
+        crate::run(&mut psql, SOON)
     }
 
     /// A node's doors to a database.

@@ -221,7 +221,8 @@ fn wait_healthy(cluster: &Cluster, checker: &Checker) -> Vec<String> {
         let primary = cluster.primary(APP, &[]);
         nodes.sort_by_key(|node| *node != primary);
         let streaming = "SELECT count(*) + 1 FROM pg_stat_replication WHERE sync_state = 'quorum'";
-        cluster.ask_server(&primary, streaming) == nodes.len().to_string()
+        // After a failover, the server stops when it hands over to the promoted node.
+        cluster.query_server(&primary, streaming).stdout.trim() == nodes.len().to_string()
     });
     cluster.wait_serving(APP, nodes.len() - 1);
     nodes
