@@ -12,6 +12,7 @@ use crate::core::{Core, LogPlace, stop_for};
 use crate::landing::Runway;
 use crate::payload::{self, APPLIED, Content, PART, SKIPPED};
 use crate::status::CopyState;
+use crate::write_lock::Held;
 
 /// Hands what is committed to the copy's pages, and tells who waits for it.
 pub(crate) struct Machine(pub Arc<Core>);
@@ -25,15 +26,23 @@ impl Machine {
             return given;
         }
         // An entry of somebody else: whatever the writer does now is lost.
+        let _turn = self.evict_writer();
+        core.store()?.apply(entries)
+    }
+
+    /// Takes the write lock, to apply another primary's changes. A deposed primary steps down
+    /// first, or its writer would pass the lock on to the next queued transaction.
+    fn evict_writer(&self) -> Held {
+        let core = &*self.0;
         let state = core.desk().state.clone();
         if let CopyState::Primary { .. } = state {
             core.follow(None);
         }
         core.meter.evict();
         core.bell.notify_all();
-        let _turn = core.write_lock.take();
+        let lock = core.write_lock.take();
         core.meter.rest();
-        core.store()?.apply(entries)
+        lock
     }
 
     /// Whether an entry reached the log in the term that it was executed in.
@@ -99,10 +108,7 @@ impl Machine {
         with: impl FnOnce(&mut PageStore) -> Result<(), PagesError>,
     ) -> io::Result<()> {
         let core = &*self.0;
-        core.meter.evict();
-        core.bell.notify_all();
-        let _turn = core.write_lock.take();
-        core.meter.rest();
+        let _turn = self.evict_writer();
         let replaced = core.store().and_then(|mut store| {
             with(&mut store)?;
             let position = store.position();

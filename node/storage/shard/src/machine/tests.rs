@@ -1,13 +1,17 @@
 //! What a copy does with entries that come in another order than they were made.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rung_consensus::GroupConfig;
 use rung_pages::{Options, PageStore};
 use rung_proto::{GroupId, NodeId};
 
 use super::*;
+use crate::cancel::Cancel;
 use crate::config::ShardConfig;
+use crate::error::ShardError;
+use crate::job::{Job, JobKind};
 
 fn machine(dir: &Path, skip_parent_check: bool) -> Machine {
     machine_that(dir, skip_parent_check, false)
@@ -123,5 +127,29 @@ fn whether_a_checkpoint_is_due_is_not_waited_for() {
         other.note_checkpoint();
         looked.send(()).unwrap();
     });
-    looks.recv_timeout(std::time::Duration::from_secs(10)).expect("it waited");
+    looks.recv_timeout(Duration::from_secs(10)).expect("it waited");
+}
+
+#[test]
+fn a_snapshot_does_not_wait_for_the_queued_transactions_of_a_deposed_primary() {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = machine(dir.path(), false);
+    let core = Arc::clone(&machine.0);
+    let barrier = core.store().unwrap().barrier(1);
+    assert_eq!(answers(&mut machine, &[(1, 1, 1, &barrier)]), [APPLIED]);
+    core.set_state(CopyState::Primary { epoch: 1 });
+    crate::writer_thread::enable(&core);
+    let begin = || {
+        let (reply, handle) = tokio::sync::oneshot::channel();
+        core.submit(Job::new(Instant::now() + TIMEOUT, &Cancel::new(), JobKind::Begin(reply)).0);
+        handle
+    };
+    let _open = begin().blocking_recv().unwrap().unwrap();
+    let queued = begin();
+
+    let (replaced, result) = std::sync::mpsc::channel();
+    std::thread::spawn(move || replaced.send(machine.replace(|_| Ok(()))));
+    result.recv_timeout(TIMEOUT).expect("the snapshot waited").unwrap();
+    assert!(matches!(queued.blocking_recv(), Ok(Err(ShardError::NotPrimary { .. }))));
 }
