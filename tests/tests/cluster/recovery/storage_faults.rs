@@ -49,6 +49,21 @@ fn snapshot(cluster: &mut Cluster, node: &str) {
     cluster.restart(node);
 }
 
+/// Copies an idle node's data. A restart or a long pause would start an election, so the pause omits
+/// preallocated space and the files of PostgreSQL, whose servers keep running anyway.
+fn snapshot_without_election(cluster: &Cluster, node: &str) {
+    let pid = cluster.pid(node);
+    let script = format!(
+        "cd $1; mkdir $1.snapshot
+         kill -STOP {pid}
+         tar cH posix --exclude=./pg --exclude=./reserve --exclude=./wal/spare.tmp . |
+             tar xpC $1.snapshot || true
+         kill -CONT {pid}
+         cp -a pg reserve $1.snapshot || true"
+    );
+    shell(cluster, node, &script);
+}
+
 fn revert(cluster: &mut Cluster, node: &str) {
     crash(cluster, node);
     shell(cluster, node, "rm -r $1; mv $1.snapshot $1");
@@ -218,13 +233,7 @@ fn writes_that_an_unnoticed_revert_lost_are_set_aside() {
     site.promote("n1");
     site.cluster.stop("n2");
     site.cluster.wait_state("n2", NodeState::Left);
-    // Without a restart, so that the terms stay as they are.
-    let pid = site.cluster.pid("n3");
-    shell(
-        &site.cluster,
-        "n3",
-        &format!("kill -STOP {pid}; cp -a $1 $1.snapshot || true; kill -CONT {pid}"),
-    );
+    snapshot_without_election(&site.cluster, "n3");
     let before = site.written.clone();
     (0..3).for_each(|_| site.write());
     crash(&mut site.cluster, "n1");
