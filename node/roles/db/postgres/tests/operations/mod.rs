@@ -172,6 +172,28 @@ async fn a_time_after_the_last_commit_is_restored_only_if_the_archive_is_complet
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_base_backup_is_not_published_while_a_failover_could_discard_its_wal() {
+    let mut lab = Lab::found().await;
+    lab.join(2).await;
+    lab.cut(2);
+    let (home, status) = (lab.home(1), watch::Sender::new(Archived::default()));
+    let (dir, lease) = (home.path().to_owned(), Arc::default());
+    let options = ArchiveOptions { dir, keep_ms: HOUR_MS, base_ms: HOUR_MS, lease };
+    let waits_for_quorum = async {
+        let waiting = "SELECT 1, 0 FROM pg_stat_activity \
+                       WHERE wait_event = 'SyncRep' AND query LIKE '%''base''%'";
+        while lab.ask_server(1, waiting).await.is_empty() {
+            assert_eq!(status.borrow().base_ms, None);
+        }
+    };
+    tokio::select! {
+        ended = archive(&home, &options, &status) => panic!("{ended:?}"),
+        waits = timeout(Duration::from_secs(120), waits_for_quorum) => waits.expect("it waits"),
+    }
+    assert_eq!(status.borrow().base_ms, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_never_runs_below_its_primarys_limits_and_bad_settings_are_rejected() {
     let mut lab = Lab::found().await;
     lab.join(2).await;
