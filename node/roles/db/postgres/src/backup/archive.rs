@@ -318,8 +318,9 @@ async fn make_base(
     let mut backup = program(home, "pg_basebackup", &home.run())?;
     backup.args(["-Ft", "-z", "-X", "none", "-c", "fast", "--no-manifest", "-D"]).arg(&new);
     run(backup).await?;
-    // The base is unusable if a failover discards the WAL that ends it. A commit waits for a quorum.
-    admin.ask("SELECT pg_logical_emit_message(true, 'rung', 'base')").await?;
+    // The base is unusable if a failover discards the WAL that ends it. A timeout here would only
+    // repeat the whole backup for as long as the quorum is missing.
+    admin.commit_marker("base").await?;
     let path = log.to_owned();
     at(options, move |_| {
         fs::write(new.join("start"), start)?;

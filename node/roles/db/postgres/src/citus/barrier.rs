@@ -35,7 +35,7 @@ impl QuorumBarrier {
             };
             let began = Instant::now();
             // If a shutdown interrupts the wait, the session ends without ReadyForQuery.
-            admin.ask_long("SELECT pg_logical_emit_message(true, 'rung', 'endpoint')").await?;
+            admin.commit_marker("endpoint").await?;
             *last = Some((admin, began));
             Ok::<_, Problem>(())
         };

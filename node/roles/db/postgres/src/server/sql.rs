@@ -272,8 +272,14 @@ impl Admin {
 
     /// Returns when everything that anybody could read is on a majority of the copies.
     pub async fn settle(&self, term: u64) -> Result<(), Problem> {
-        let message = format!("SELECT pg_logical_emit_message(true, 'rung', 'term {term}')");
-        self.ask_long(&message).await.map(drop)
+        self.commit_marker(&format!("term {term}")).await
+    }
+
+    /// Commits a WAL record with this label. Like any commit, it waits for a quorum until the
+    /// server stops.
+    pub(crate) async fn commit_marker(&self, label: &str) -> Result<(), Problem> {
+        let sql = format!("SELECT pg_logical_emit_message(true, 'rung', {})", quoted(label, '\''));
+        self.ask_long(&sql).await.map(drop)
     }
 
     /// Goes on in a new file of the log, and returns when a majority of the copies has it.

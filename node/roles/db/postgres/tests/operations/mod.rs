@@ -180,17 +180,21 @@ async fn a_base_backup_is_not_published_while_a_failover_could_discard_its_wal()
     let (dir, lease) = (home.path().to_owned(), Arc::default());
     let options = ArchiveOptions { dir, keep_ms: HOUR_MS, base_ms: HOUR_MS, lease };
     let waits_for_quorum = async {
-        let waiting = "SELECT 1, 0 FROM pg_stat_activity \
-                       WHERE wait_event = 'SyncRep' AND query LIKE '%''base''%'";
+        // Longer than the timeout of other statements, which would discard the finished base.
+        let waiting = "SELECT 1, 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep' \
+                       AND query LIKE '%''base''%' AND now() - query_start > '11 s'";
+        let mut polls = tokio::time::interval(Duration::from_millis(100));
         while lab.ask_server(1, waiting).await.is_empty() {
-            assert_eq!(status.borrow().base_ms, None);
+            polls.tick().await;
         }
+        assert_eq!(status.borrow().base_ms, None);
+        lab.mend(2);
+        status.subscribe().wait_for(|it| it.base_ms.is_some()).await.unwrap();
     };
     tokio::select! {
         ended = archive(&home, &options, &status) => panic!("{ended:?}"),
         waits = timeout(Duration::from_secs(120), waits_for_quorum) => waits.expect("it waits"),
     }
-    assert_eq!(status.borrow().base_ms, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
