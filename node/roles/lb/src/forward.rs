@@ -38,14 +38,14 @@ pub(crate) struct Tries {
 }
 
 impl Tries {
-    /// Skips the remote data center of a suspected node, if another one has an instance.
+    /// Skips the remote data center of a failed attempt, if another one has an instance.
     ///
-    /// After the loss of a data center, its nodes are suspected one by one, and each would cost
-    /// an attempt. A hashed request stays on its ring until only one attempt is left.
+    /// The nodes of a lost data center fail one by one, and each would cost an attempt. The last
+    /// attempt always leaves. Earlier ones leave a suspected node's, unless the request is hashed.
     fn leave_data_center(&mut self, app: &App, failed: &Instance, max_attempts: u32) {
         let is_hashed = matches!(app.policy, Policy::ConsistentHash(_));
-        let is_bound = is_hashed && self.seen + 1 < max_attempts;
-        if failed.is_near || !failed.avoided.load(Relaxed) || is_bound {
+        let may_stay = is_hashed || !failed.avoided.load(Relaxed);
+        if failed.is_near || (may_stay && self.seen + 1 < max_attempts) {
             return;
         }
         let untried = app.ready.iter().filter(|it| !self.tried.contains(&it.id));

@@ -244,6 +244,24 @@ async fn a_retry_leaves_the_data_center_of_a_suspected_node_if_it_can() {
 }
 
 #[tokio::test]
+async fn the_last_attempt_leaves_a_remote_data_center_before_any_node_is_suspected() {
+    let (balancer, two, three) = cluster();
+    let dying =
+        Instance::start(|mut upstream| async move { drop(upstream.read_head().await) }).await;
+    let last = Instance::answering("last").await;
+    (1..=20).for_each(|id| two.has(id, dying.address));
+    three.has(21, last.address);
+    let at = |dc: &str, id, node| Target { dc: dc.into(), ..remote(id, node) };
+    let east = (1..=20).map(|id| at("east", id, 2));
+    balancer.update(table(east.chain([at("west", 21, 3)]).collect())).await;
+    let mut client = Client::connect(&balancer).await;
+    for _ in 0..5 {
+        assert_eq!(client.get("/").await.text(), "last");
+    }
+    assert!(dying.connections() >= 2);
+}
+
+#[tokio::test]
 async fn a_retry_returns_to_that_data_center_if_the_others_are_at_their_stream_limit() {
     let ca = CertificateAuthority::create(ClusterId(7)).unwrap();
     let own = mesh(&ca, 1, Arc::new(|_, _, _, _| {}));
