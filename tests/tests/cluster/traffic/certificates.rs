@@ -68,5 +68,7 @@ fn a_cluster_that_was_off_for_longer_than_its_certificates_live_starts_again() {
         cluster.spawn(node, &[]);
     }
     cluster.wait_settled();
-    assert!(cluster.status().nodes.iter().all(|node| node.state == NodeState::Alive));
+    eventually("all nodes are alive", SOON, || {
+        cluster.status().nodes.iter().all(|node| node.state == NodeState::Alive)
+    });
 }
