@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rung_proto::Role;
-use rung_tests::{Cluster, Run, eventually, run};
+use rung_tests::{Cluster, Run, eventually, run, until};
 
 /// The first deploy installs over 100 packages and applies about 300 migrations.
 const TIMEOUT: Duration = Duration::from_secs(1800);
@@ -65,7 +65,11 @@ fn a_ticket_is_ordered_through_the_worker_and_the_cron_job_runs() {
         log.lines().any(|line| line.contains("perform_order") && line.contains("succeeded"))
     });
 
-    let periodic = ctl(&cluster, &["cron", "run", "tickets", "periodic"])
-        .saying("Completed pretix.base.services.orders.expire_orders");
+    // The job also runs on its schedule, and runs cannot overlap.
+    let periodic = until("no scheduled run is in progress", TIMEOUT, || {
+        let mut command = cluster.ctl_command("n1", &["cron", "run", "tickets", "periodic"]);
+        Some(run(&mut command, TIMEOUT)).filter(|result| !result.says("code: operation-running"))
+    });
+    let periodic = periodic.expect(0).saying("Completed pretix.base.services.orders.expire_orders");
     assert!(!periodic.says("ERROR"), "{}{}", periodic.stdout, periodic.stderr);
 }
