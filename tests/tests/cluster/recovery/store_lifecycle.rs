@@ -127,7 +127,7 @@ fn a_node_that_reboots_under_writes_needs_no_snapshot() {
     assert_eq!(sql(&cluster, "shop", "SELECT count(*) > 2900 FROM t"), "t\n");
     cluster.restart("n3");
     catch_up(&cluster);
-    assert!(file.exists(), "a snapshot has replaced the file");
+    assert!(file.exists(), "a snapshot has replaced the file; is less than 15% of the disk free?");
 }
 
 // test: slice
