@@ -26,9 +26,10 @@
 //! | 19 | 0.6 | read leases, current reads by default, regions and homes of apps, outcomes of requests, new backup chains after a revert |
 //! | 20 | 0.7 | hidden columns, planner statistics, online moves to PostgreSQL, backlogs in Redis and SQL, Redis renames and padding without values, pool demands, sampled trial restores, strict health checks, watched variables, database sessions, preferred homes, named and adopted volumes of projects, read barriers on data streams |
 //! | 21 | 0.8 | headers and immutable files of `[static]`, port checks, unwatched changes of variables, legacy stores, declared index clauses, returns to the embedded engine, probation of workers, arrivals in backlogs, database logins, imports, floating addresses |
+//! | 22 | 0.9 | safe defaults for caches, restores, buckets, instance files, workers and reads |
 
 /// The newest format that this program understands.
-pub const FORMAT: u32 = 21;
+pub const FORMAT: u32 = 22;
 
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
