@@ -29,9 +29,12 @@ impl Attempt<'_> {
         for (role, record) in formats::new_roles(before, format) {
             self.put(Update::Role(role, record));
         }
-        for mut app in (*self.machine.state.apps).clone().into_values() {
-            processes::take_over_ranges(&mut app, format);
-            self.put_app(app);
+        // Format 2 introduced ranges. The raises up to 21 repeated this, and must replay the same.
+        if before < 2 || format < 22 {
+            for mut app in (*self.machine.state.apps).clone().into_values() {
+                processes::take_over_ranges(&mut app, format);
+                self.put_app(app);
+            }
         }
         for mut node in self.machine.state.nodes.clone().into_values() {
             let pins = node.pins.clone();

@@ -11,6 +11,7 @@ use super::changes::{self, APPS, Arguments, BAD_RELEASE, KEY};
 use super::invariants::{Checker, permits_loss};
 use super::*;
 use crate::queries::lifecycle;
+use crate::samples::Applies;
 use crate::state::AppRecord;
 use crate::state::operation::NewOperation;
 use crate::state::restore::{BackedUpStore, Restore};
@@ -387,6 +388,22 @@ fn no_history_violates_an_invariant() {
     }
     assert!(failures.is_empty(), "{}", Vec::from_iter(failures.into_values()).join("\n\n"));
     assert!(count < 1000 || unused.is_empty(), "never accepted: {unused:?}");
+}
+
+/// Every kind of change has a generator, so these states cover every kind of setting.
+#[test]
+fn a_raise_of_the_format_changes_nothing_but_its_migrations() {
+    for seed in 0..seeds(12) {
+        let mut expected = attempt(seed, &events(seed)).0.world.machine;
+        expected.state.format = FORMAT - 1;
+        let mut raised = expected.clone();
+        raised.done(Command::SetFormat { format: FORMAT });
+
+        expected.state.format = FORMAT;
+        expected.state.index = raised.state.index;
+        expected.state.events = raised.state.events.clone();
+        assert_eq!(raised, expected, "RUNG_SEED={seed}");
+    }
 }
 
 #[test]

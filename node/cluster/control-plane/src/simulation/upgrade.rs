@@ -2,6 +2,8 @@
 
 use super::operations::{deploy, deploy_with_workers, scale_workers};
 use super::*;
+use crate::samples::{Applies, put_release};
+use crate::state::Scale;
 
 #[test]
 fn a_cluster_goes_on_while_its_nodes_are_upgraded_and_then_has_the_new_roles() {
@@ -39,5 +41,26 @@ fn a_cluster_goes_on_while_its_nodes_are_upgraded_and_then_has_the_new_roles() {
         world.begin(&change, prepared).unwrap();
         world.settle();
         assert_eq!(world.state().processes_of("shop", Some("resize")).count(), 4);
+    }
+}
+
+#[test]
+fn a_raise_keeps_the_scaling_that_an_operator_has_set() {
+    // Logs with an earlier raise must still replay as they did.
+    for (format, keeps) in [(FORMAT, true), (21, false)] {
+        for (declared, min, max) in [(1, 1, 4), (4, 1, 1), (4, 2, 4)] {
+            let mut machine = World::launch_in(format - 1, 0, &["east"]).machine;
+            let mut release = put_release("notes", 1, 1);
+            if let Command::PutRelease { manifest, .. } = &mut release {
+                manifest.web.instances.max = declared;
+            }
+            machine.done(release);
+            machine.done(Command::SetCurrent { app: "notes".into(), release: 1 });
+            let scale = Scale { min, max, target_wait_ms: 0 };
+            machine.done(Command::SetScale { app: "notes".into(), process: None, scale });
+            let before = machine.state.apps["notes"].web_scale;
+            machine.done(Command::SetFormat { format });
+            assert_eq!(machine.state.apps["notes"].web_scale == before, keeps, "{scale:?}");
+        }
     }
 }
