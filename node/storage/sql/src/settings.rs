@@ -110,7 +110,7 @@ pub const SETTINGS: &[Setting] = &[
     known("role", "none", Form::Fixed),
     known("row_security", "on", Form::Bool),
     known("rung.optimistic", "on", Form::Bool),
-    known("rung.read", "prefer-current", Form::ReadLevel),
+    known("rung.read", "current", Form::ReadLevel),
     known("rung.role", "primary", Form::OneOf(&["primary", "replica"])),
     known("rung.token", "", Form::Text),
     known("search_path", "\"$user\", public", Form::Text),

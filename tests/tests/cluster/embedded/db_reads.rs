@@ -114,8 +114,9 @@ fn a_default_read_sees_the_writes_of_other_nodes_also_across_shards() {
 
 // test: ci
 #[test]
-fn default_reads_fall_back_and_are_counted_only_while_there_is_no_primary() {
-    let (cluster, [primary, second, last]) = start();
+fn only_reads_that_opt_in_fall_back_and_only_while_there_is_no_primary() {
+    let (cluster, [primary, second, default]) = start();
+    let last = default.with_settings("SET rung.read = 'prefer-current'");
     assert_eq!(query(&primary, WRITE), query(&last, READ));
     let fallbacks = || metric(&cluster, &last.node, "rung_db_client_reads_total", "fallback");
     let send = |name| [&primary, &second].map(|door| signal(cluster.pid(&door.node), name));
@@ -123,8 +124,7 @@ fn default_reads_fall_back_and_are_counted_only_while_there_is_no_primary() {
     for count in [1.0, 2.0] {
         assert_eq!((query(&last, READ).unwrap().as_str(), fallbacks()), ("1", count));
     }
-    let strict = last.with_settings("SET rung.read = 'current'; SET statement_timeout = '1s'");
-    assert_eq!(query(&strict, READ), None);
+    assert_eq!(query(&default.with_settings("SET statement_timeout = '1s'"), READ), None);
     send("CONT");
     eventually("the fallback ends", SOON, || {
         let before = fallbacks();

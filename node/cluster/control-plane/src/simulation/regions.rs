@@ -187,7 +187,7 @@ fn an_app_without_stores_or_that_serves_nearest_stays_distributed() {
 
 #[test]
 fn an_upgraded_app_keeps_its_defaults_until_its_manifest_chooses() {
-    for (second_dc, level) in [("east", Consistency::PreferCurrent), ("west", Consistency::Session)]
+    for (second_dc, level) in [("east", Consistency::Current), ("west", Consistency::Session)]
     {
         let mut machine = World::launch_in(18, 0, &["east", second_dc]).machine;
         let deploy = |machine: &mut crate::apply::Machine, number, sections| {
@@ -212,7 +212,7 @@ fn an_upgraded_app_keeps_its_defaults_until_its_manifest_chooses() {
         machine.done(Command::SetFormat { format: 19 });
         assert_eq!(deploy(&mut machine, 2, "[db]\n[cache]"), (level, CacheScope::DataCenter));
         let chosen = deploy(&mut machine, 3, "serve = 'home'\n[db]\n[cache]\nscope = 'cluster'");
-        assert_eq!(chosen, (Consistency::PreferCurrent, CacheScope::Cluster));
+        assert_eq!(chosen, (Consistency::Current, CacheScope::Cluster));
     }
 }
 

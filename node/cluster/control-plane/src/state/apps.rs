@@ -201,7 +201,7 @@ impl AppRecord {
             {
                 Consistency::Session
             }
-            None => Consistency::PreferCurrent,
+            None => Consistency::Current,
         }
     }
 

@@ -165,7 +165,7 @@ fn imports(state: &State) -> HashMap<String, Vec<String>> {
 }
 
 fn read_level(database: &str, state: &State) -> &'static str {
-    state.apps.get(database).map_or("prefer-current", |app| app.consistency().name())
+    state.apps.get(database).map_or("current", |app| app.consistency().name())
 }
 
 /// Each database has a user of its own name, who may use that one.

@@ -34,7 +34,7 @@ pub enum Freshness {
 impl Freshness {
     /// The level of a session with these settings.
     pub(crate) fn of(settings: &BTreeMap<String, String>) -> Freshness {
-        settings.get("rung.read").and_then(|it| Self::parse(it)).unwrap_or(Self::PreferCurrent)
+        settings.get("rung.read").and_then(|it| Self::parse(it)).unwrap_or(Self::Current)
     }
 
     fn parse(text: &str) -> Option<Freshness> {

@@ -217,7 +217,7 @@ async fn start_node(
         name: name.to_owned(),
         verifier: VERIFIER.parse::<ScramVerifier>().unwrap(),
         databases,
-        read_level: "prefer-current",
+        read_level: "current",
         is_operator,
     };
     let users = vec![

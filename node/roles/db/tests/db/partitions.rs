@@ -18,10 +18,27 @@ fn primary_and_replica(cluster: &Cluster) -> (&Node, &Node) {
 }
 
 #[test]
+fn by_default_only_the_primary_serves_reads() {
+    let cluster = Cluster::start(2, 2, |config| config.limits.primary_wait = Duration::from_secs(4));
+    let (primary, replica) = primary_and_replica(&cluster);
+    let (mut at_primary, mut at_replica) = (primary.client(), replica.client());
+    at_replica.run(ACCOUNTS);
+    replica.base.mesh.set_isolated(true);
+    assert!(at_replica.query(READ).is_err());
+    assert_eq!(at_primary.value(READ), "100");
+    assert_eq!(at_primary.value(&format!("BEGIN; {READ}; COMMIT")), "100");
+}
+
+#[test]
 fn a_read_that_falls_back_sees_the_apps_last_write_and_fails_the_next_one() {
     let cluster = Cluster::start(2, 2, |_| {});
     let (_, replica) = primary_and_replica(&cluster);
-    let [mut autocommit, mut block, mut finished] = [(); 3].map(|()| replica.client());
+    let connect = || {
+        let mut client = replica.client();
+        client.run("SET rung.read = 'prefer-current'");
+        client
+    };
+    let [mut autocommit, mut block, mut finished] = [(); 3].map(|()| connect());
     autocommit.run(ACCOUNTS);
     replica.base.mesh.set_isolated(true);
     let refused = Err("40001".to_owned());
@@ -38,7 +55,7 @@ fn a_read_that_falls_back_sees_the_apps_last_write_and_fails_the_next_one() {
     assert_eq!(finished.value(&format!("BEGIN; {READ}; COMMIT")), "100");
 
     replica.base.mesh.set_isolated(false);
-    eventually("the fallback ends", || replica.client().query(&format!("{READ}; {WRITE}")).is_ok());
+    eventually("the fallback ends", || connect().query(&format!("{READ}; {WRITE}")).is_ok());
     for _ in 0..2 {
         assert_eq!(block.query(WRITE), refused);
         block.run("ROLLBACK TO first");
