@@ -168,6 +168,16 @@ pub struct ChangeOptions {
     pub patience: Patience,
 }
 
+/// The options of a change that moves instances or primaries to other nodes.
+#[derive(Args, Clone, Debug)]
+pub struct MoveOptions {
+    /// Proceed even if data that cannot be moved is left behind
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    #[command(flatten)]
+    pub change: ChangeOptions,
+}
+
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Patience {
     /// Maximum time to wait; the operation continues after the timeout [default: 10m, not
@@ -404,7 +414,7 @@ pub enum Command {
         #[arg(long, value_name = "NODE")]
         from: Option<String>,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MoveOptions,
     },
     /// Set the number of processes, replicas or nodes of a role
     #[command(
@@ -441,7 +451,7 @@ pub enum Command {
         #[arg(short, long)]
         app: Option<String>,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MoveOptions,
     },
     /// Spread every tier over the nodes that were added
     #[command(

@@ -144,7 +144,7 @@ pub async fn run_with(
         Command::Role(command) => nodes::role(screen, &client()?, command).await,
         Command::Move { role, node, from, options } => {
             let change = Change::Move { role, node, from };
-            mutation::run(screen, &client()?, change, &options).await
+            mutation::run_move(screen, &client()?, change, &options).await
         }
         Command::Scale { what, count, pool, database, target_wait, app, options } => {
             let change = match count {
@@ -152,7 +152,7 @@ pub async fn run_with(
                 None => nodes::scale_pool(&what, pool.and_then(|size| size.0))?,
             };
             let change = nodes::limit_to_database(change, database)?;
-            mutation::run(screen, &client()?, change, &options).await
+            mutation::run_move(screen, &client()?, change, &options).await
         }
         Command::Grow { options } => grow::run(screen, &client()?, &options).await,
         Command::Rebalance { setting, options } => {

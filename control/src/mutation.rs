@@ -1,10 +1,10 @@
 //! Changes: sends one, streams the operation that it became, and tells how far
 //! it was seen to come.
 
-use rung_api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState};
+use rung_api::{Change, ChangeAnswer, ChangeRequest, DataGuard, Operation, OperationState};
 use rung_proto::{Code, Failure, OperationId};
 
-use crate::args::ChangeOptions;
+use crate::args::{ChangeOptions, MoveOptions};
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::output::{Exit, Screen, Trouble};
@@ -23,9 +23,33 @@ pub async fn run(
     change: Change,
     options: &ChangeOptions,
 ) -> Result<Exit, Trouble> {
-    let deadline = Deadline::start(options.patience);
+    run_request(screen, client, request(change), options).await
+}
+
+/// Like [`run`], for a change that the leader refuses if it would leave data behind.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_move(
+    screen: &Screen,
+    client: &Client,
+    change: Change,
+    options: &MoveOptions,
+) -> Result<Exit, Trouble> {
+    let accepted = || Box::new(DataGuard { accept_data_loss: true, ..DataGuard::default() });
     let request =
-        ChangeRequest { dry_run: options.dry_run, if_index: options.if_index, ..request(change) };
+        ChangeRequest { guard: options.accept_data_loss.then(accepted), ..request(change) };
+    run_request(screen, client, request, &options.change).await
+}
+
+async fn run_request(
+    screen: &Screen,
+    client: &Client,
+    request: ChangeRequest,
+    options: &ChangeOptions,
+) -> Result<Exit, Trouble> {
+    let deadline = Deadline::start(options.patience);
+    let request = ChangeRequest { dry_run: options.dry_run, if_index: options.if_index, ..request };
     let answer = send(screen, client, &request, deadline).await?;
     conclude(screen, client, answer, deadline).await
 }

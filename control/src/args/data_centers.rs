@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use rung_api::Coordinates;
 use rung_proto::Prefix;
 
-use super::ChangeOptions;
+use super::{ChangeOptions, MoveOptions};
 use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
@@ -27,7 +27,7 @@ pub enum DcCommand {
         /// Data center name
         dc: String,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MoveOptions,
     },
     /// Name the region of a data center, overriding its measured round trips
     #[command(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use rung_proto::Role;
 
-use super::{ChangeOptions, ConsentOptions, role_parser};
+use super::{ChangeOptions, ConsentOptions, MoveOptions, role_parser};
 use crate::render::time::parse_duration;
 
 #[derive(Subcommand, Debug)]
@@ -21,7 +21,7 @@ pub enum NodeCommand {
         /// Node name
         node: String,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MoveOptions,
     },
     /// Place nothing new on a node; existing roles and instances stay
     #[command(after_help = "Example:\n  ctl node cordon n2")]
@@ -79,7 +79,7 @@ pub enum RoleCommand {
         #[arg(value_parser = role_parser())]
         role: Role,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MoveOptions,
     },
 }
 

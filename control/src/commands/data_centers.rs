@@ -20,7 +20,9 @@ use crate::render::text::clean;
 pub async fn dc(screen: &Screen, client: &Client, command: DcCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
         DcCommand::Ls => return list(screen, client).await,
-        DcCommand::Drain { dc, options } => (Change::DrainDc { dc }, options),
+        DcCommand::Drain { dc, options } => {
+            return mutation::run_move(screen, client, Change::DrainDc { dc }, &options).await;
+        }
         DcCommand::Split { shares, near: _, options } => {
             (Change::SplitTraffic { shares: shares.into_iter().collect() }, options)
         }

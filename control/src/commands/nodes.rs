@@ -14,7 +14,9 @@ use crate::render::overview;
 pub async fn node(screen: &Screen, client: &Client, command: NodeCommand) -> Result<Exit, Trouble> {
     let (change, options) = match command {
         NodeCommand::Ls => return list(screen, client).await,
-        NodeCommand::Drain { node, options } => (Change::Drain { node }, options),
+        NodeCommand::Drain { node, options } => {
+            return mutation::run_move(screen, client, Change::Drain { node }, &options).await;
+        }
         NodeCommand::Cordon { node, options } => (Change::Cordon { node, on: true }, options),
         NodeCommand::Uncordon { node, options } => (Change::Cordon { node, on: false }, options),
         NodeCommand::Remove { node, consent, options } => {
@@ -35,11 +37,14 @@ async fn list(screen: &Screen, client: &Client) -> Result<Exit, Trouble> {
 }
 
 pub async fn role(screen: &Screen, client: &Client, command: RoleCommand) -> Result<Exit, Trouble> {
-    let (change, options) = match command {
-        RoleCommand::Add { node, role, options } => (Change::AddRole { node, role }, options),
-        RoleCommand::Rm { node, role, options } => (Change::RemoveRole { node, role }, options),
-    };
-    mutation::run(screen, client, change, &options).await
+    match command {
+        RoleCommand::Add { node, role, options } => {
+            mutation::run(screen, client, Change::AddRole { node, role }, &options).await
+        }
+        RoleCommand::Rm { node, role, options } => {
+            mutation::run_move(screen, client, Change::RemoveRole { node, role }, &options).await
+        }
+    }
 }
 
 /// The change of `ctl scale`: processes of apps, or nodes for the other roles.

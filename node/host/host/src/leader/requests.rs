@@ -229,8 +229,13 @@ impl LeaderRequests {
         self.authorize(request, &state).await.map_err(refused)?;
         let mut prepared = self.prepare(&request.change).await.map_err(refused)?;
         prepared.adopt.clone_from(&request.adopt);
-        prepared.guard =
-            request.guard.as_deref().cloned().unwrap_or_else(rung_api::DataGuard::of_older_client);
+        prepared.guard = match (&request.guard, &request.change) {
+            (Some(guard), _) => (**guard).clone(),
+            (None, Change::Deploy { .. } | Change::DeployWithEnv { .. }) => {
+                rung_api::DataGuard::of_older_client()
+            }
+            (None, _) => rung_api::DataGuard::default(),
+        };
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
         let planned = plan_change(&request.change, prepared, &state, &view).map_err(refused)?;
