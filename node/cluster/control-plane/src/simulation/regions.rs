@@ -187,8 +187,7 @@ fn an_app_without_stores_or_that_serves_nearest_stays_distributed() {
 
 #[test]
 fn an_upgraded_app_keeps_its_defaults_until_its_manifest_chooses() {
-    for (second_dc, level) in [("east", Consistency::Current), ("west", Consistency::Session)]
-    {
+    for (second_dc, level) in [("east", Consistency::Current), ("west", Consistency::Session)] {
         let mut machine = World::launch_in(18, 0, &["east", second_dc]).machine;
         let deploy = |machine: &mut crate::apply::Machine, number, sections| {
             let ReleaseRecord { digest, size, manifest, .. } = release(number as u8, sections);

@@ -19,7 +19,8 @@ fn primary_and_replica(cluster: &Cluster) -> (&Node, &Node) {
 
 #[test]
 fn by_default_only_the_primary_serves_reads() {
-    let cluster = Cluster::start(2, 2, |config| config.limits.primary_wait = Duration::from_secs(4));
+    let cluster =
+        Cluster::start(2, 2, |config| config.limits.primary_wait = Duration::from_secs(4));
     let (primary, replica) = primary_and_replica(&cluster);
     let (mut at_primary, mut at_replica) = (primary.client(), replica.client());
     at_replica.run(ACCOUNTS);
