@@ -13,14 +13,14 @@
 # test: long; apps::same_streamlit streamlit
 # test: long; apps::same_sveltekit sveltekit
 # test: long; apps::same_ws ws
-# test: long, slow; apps::from_0_6_node --from 836f876 express-session express-vite socketio ws
-# test: long, slow; apps::from_0_6_bundled --from 836f876 next sveltekit
-# test: long, slow; apps::from_0_6_python --from 836f876 django fastapi flask streamlit
-# test: long, slow; apps::from_0_6_others --from 836f876 php rails
 # test: long, slow; apps::from_0_7_node --from a49e54a express-session express-vite socketio ws
 # test: long, slow; apps::from_0_7_bundled --from a49e54a next sveltekit
 # test: long, slow; apps::from_0_7_python --from a49e54a django fastapi flask streamlit
 # test: long, slow; apps::from_0_7_others --from a49e54a php rails
+# test: long, slow; apps::from_0_8_node --from 5e5a74f express-session express-vite socketio ws
+# test: long, slow; apps::from_0_8_bundled --from 5e5a74f next sveltekit
+# test: long, slow; apps::from_0_8_python --from 5e5a74f django fastapi flask streamlit
+# test: long, slow; apps::from_0_8_others --from 5e5a74f php rails
 
 import argparse
 import collections

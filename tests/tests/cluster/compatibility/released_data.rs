@@ -114,6 +114,12 @@ fn data_of_a49e54a_opens() {
     check_with_volume("a49e54a");
 }
 
+// test: ci
+#[test]
+fn data_of_5e5a74f_opens() {
+    check_with_volume("5e5a74f");
+}
+
 fn check_with_volume(release: &str) {
     if cannot_open_postgres() {
         return;

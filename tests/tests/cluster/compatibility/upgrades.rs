@@ -30,7 +30,8 @@ const THIRD: &str = "d8a6cfd";
 const FOURTH: &str = "80ff9a4";
 const FIFTH: &str = "57c453e";
 const SIXTH: &str = "836f876";
-pub const LATEST: &str = "a49e54a";
+const SEVENTH: &str = "a49e54a";
+pub const LATEST: &str = "5e5a74f";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
 /// that checks the data.
@@ -63,7 +64,7 @@ pub fn programs(released: &Path, to: &Path) {
 #[test]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, LATEST].into_iter().for_each(open_data_of);
+    [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, LATEST].into_iter().for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
