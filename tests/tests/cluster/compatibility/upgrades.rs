@@ -64,7 +64,9 @@ pub fn programs(released: &Path, to: &Path) {
 #[test]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, LATEST].into_iter().for_each(open_data_of);
+    [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, LATEST]
+        .into_iter()
+        .for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
