@@ -37,8 +37,14 @@ pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
     if !is_own_host(headers, &shared.config.names) {
         return wrong_host();
     }
-    if path == "/metrics" && shared.config.metrics != MetricsPort::Admin {
-        return respond::not_found(path);
+    if path == "/metrics" {
+        if shared.config.metrics != MetricsPort::Admin {
+            return respond::not_found(path);
+        }
+        // Every app can reach this port, and the results of `[metrics]` are an app's own data.
+        let page = metrics(shared);
+        let lines = page.split_inclusive('\n').filter(|it| !it.starts_with("rung_app_metric{"));
+        return metrics_reply(lines.collect());
     }
     if let Some(reply) = probe(shared, path) {
         return reply;
@@ -95,11 +101,7 @@ pub fn probe(shared: &Shared, path: &str) -> Option<Reply> {
                 respond::text(StatusCode::SERVICE_UNAVAILABLE, text)
             }
         }),
-        "/metrics" => Some(respond::whole(
-            StatusCode::OK,
-            "text/plain; version=0.0.4; charset=utf-8",
-            metrics(shared),
-        )),
+        "/metrics" => Some(metrics_reply(metrics(shared))),
         _ => None,
     }
 }
@@ -118,7 +120,11 @@ fn healthz() -> Reply {
     respond::text(StatusCode::OK, "ok\n")
 }
 
-fn metrics(shared: &Shared) -> String {
+pub fn metrics_reply(page: String) -> Reply {
+    respond::whole(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
+}
+
+pub fn metrics(shared: &Shared) -> String {
     let mut out = String::with_capacity(16 * 1024);
     shared.backend.metrics(&mut out);
     prometheus::counter(&mut out, "rung_admin_requests_total", "Requests to the admin API.")

@@ -154,6 +154,10 @@ impl Remote {
         request: Request<Incoming>,
     ) -> Result<Reply, Failure> {
         let (shared, uri) = (&self.shared, request.uri().clone());
+        if request.method() == Method::GET && uri.path() == "/metrics" {
+            Right::Inspect(None).check(&operator)?;
+            return Ok(crate::public::metrics_reply(crate::public::metrics(shared)));
+        }
         let path = uri.path().strip_prefix(PREFIX).ok_or_else(unlisted)?;
         let path: Vec<String> = path.split('/').map(local::segment).collect::<Result<_, _>>()?;
         let path: Vec<&str> = path.iter().map(String::as_str).collect();

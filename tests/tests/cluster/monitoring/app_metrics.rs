@@ -48,7 +48,11 @@ fn deploy(cluster: &mut Cluster, name: &'static str, engine: &str, metrics: &str
 fn exported(cluster: &Cluster) -> Vec<String> {
     let pages = cluster.running().into_iter().map(|node| {
         let admin = SocketAddr::from((cluster.ip(&node), 7401));
-        http::get(admin, &admin.to_string(), "/metrics").expect("metrics").text()
+        let open = http::get(admin, &admin.to_string(), "/metrics").expect("metrics").text();
+        assert!(!open.contains("rung_app_metric{"), "results are served without a login");
+        let mut curl = Command::new("curl");
+        curl.args(["-sSf", "http://node/metrics", "--unix-socket"]);
+        run(curl.arg(cluster.data(&node).join("admin.sock")), SOON).expect(0).stdout
     });
     let lines = pages.flat_map(|page| page.lines().map(str::to_owned).collect::<Vec<_>>());
     lines.filter(|line| line.starts_with("rung_app_metric")).collect()

@@ -527,6 +527,7 @@ impl Backend for Fake {
 
     fn metrics(&self, out: &mut String) {
         prometheus::gauge(out, "rung_nodes", "Nodes by state.").count(&[("state", "alive")], 2);
+        prometheus::gauge(out, "rung_app_metric", "Results.").count(&[("metric", "revenue")], 9);
     }
 }
 

@@ -33,6 +33,7 @@ async fn strangers_see_health_readiness_and_metrics() {
     assert!(not_ready.body.contains("the log is replayed"));
     let metrics = get(address, "/metrics").await;
     assert!(metrics.body.contains("rung_nodes{state=\"alive\"} 2\n"));
+    assert!(!metrics.body.contains("revenue"), "{}", metrics.body);
     assert!(metrics.body.contains("rung_admin_requests_total{listener=\"tcp\"} 7\n"));
     assert_eq!(over_unix(root.path(), "GET", "/readyz", "").await.status, 503);
 }
@@ -54,6 +55,7 @@ async fn metrics_can_be_closed_or_have_an_address_of_their_own() {
     let address = server.metrics_addr().unwrap();
     let by_name = over_tcp(address, "GET", "/metrics", &["host: n1.internal:9100"]).await;
     assert!(by_name.body.contains("rung_nodes{state=\"alive\"} 2\n"), "{}", by_name.head);
+    assert!(by_name.body.contains("revenue"));
     for path in ["/", "/readyz", "/ui", "/api/v1/status"] {
         assert_eq!(get(address, path).await.status, 404, "{path}");
     }

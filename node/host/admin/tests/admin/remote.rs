@@ -78,6 +78,21 @@ async fn the_login_page_needs_no_token_and_other_sites_cannot_use_one() {
 }
 
 #[tokio::test]
+async fn metrics_need_a_token_that_may_inspect_every_app() {
+    let root = tempfile::tempdir().unwrap();
+    let node = RemoteNode::start(root.path(), Limits::default(), 10).await;
+    for (token, status) in [
+        (node.operators.add("prometheus", OperatorRole::Viewer, None), 200),
+        (node.operators.add("ci", OperatorRole::Deployer, Some("photos")), 403),
+    ] {
+        let request = head(Some(&token), "GET", "metrics", "connection: close\r\n");
+        let request = request.replace("/api/v1", "");
+        let response = exchange(connect(&node).await, request.as_bytes()).await;
+        assert_eq!((response.status, response.body.contains("revenue")), (status, status == 200));
+    }
+}
+
+#[tokio::test]
 async fn a_change_carries_the_identity_of_its_token_whatever_the_body_claims() {
     let root = tempfile::tempdir().unwrap();
     let node = RemoteNode::start(root.path(), Limits::default(), 10).await;
