@@ -18,8 +18,8 @@ pub enum DnsCommand {
     /// Import a zone file, replacing the domain's records
     #[command(
         after_help = "Export the zone file from your current DNS provider. The command lists the records\n\
-        that it adds, changes and removes, and by line those that it leaves out. On a\n\
-        terminal, it asks before it removes an MX record or most of the records.\n\
+        that it adds, changes and removes, and by line those that it leaves out. It asks before\n\
+        it removes an MX record or most of the records; without a terminal, that needs --yes.\n\
         If the file has address records for the apex or for www, the app is not reachable\n\
         under those names until you remove them.\n\n\
         Examples:\n  \

@@ -31,7 +31,7 @@ pub async fn run(screen: &Screen, client: &Client, args: DnsImport) -> Result<Ex
         return Err(wipe_refused(&read.domain, diff.removed.len()).into());
     }
     let is_confirmed = yes || accept_data_loss || options.dry_run || options.if_index.is_some();
-    if !is_confirmed && removes_much(&diff) && screen.can_prompt() {
+    if !is_confirmed && removes_much(&diff) {
         confirm(screen, &read.domain, diff.removed.len())?;
         if compare(client, &text).await?.1 != diff {
             let failure = Failure::new(Code::IndexChanged, "the records were changed concurrently");
@@ -78,6 +78,12 @@ fn removes_much(diff: &DnsDiff) -> bool {
 }
 
 fn confirm(screen: &Screen, domain: &str, removed: usize) -> Result<(), Failure> {
+    if !screen.can_prompt() {
+        let what = format!("the import would remove {removed} of the records of {domain}");
+        return Err(Failure::new(Code::DataLoss, what)
+            .because("they include an MX record, or are most of the zone")
+            .next("add them to the file, or confirm their removal with --yes"));
+    }
     if screen.confirm(&format!("Import the file and remove {removed} of the records of {domain}?"))
     {
         return Ok(());

@@ -37,6 +37,12 @@ pub fn import_and_check(cluster: &Cluster) {
 
     let export = cluster.ctl(&["dns", "export", "test"]).expect(0).stdout;
     import(&export, &[]).expect(0).saying("nothing to do");
+    let without_mail = ZONE.replace("hello MX 10 mx.mail.example.\r\n", "");
+    import(&without_mail, &[]).expect(5).saying("--yes");
+    import(&export, &[]).expect(0).saying("nothing to do");
+    import(&without_mail, &["--yes"]).expect(0).saying("remove hello 3600 MX");
+    import(&format!("{ZONE}old TXT x\r\n"), &[]).expect(0);
+    import(ZONE, &[]).expect(0).saying("remove old");
     import("", &["--domain", "test"]).expect(5).saying("--accept-data-loss");
 
     let (resolver, thread) = resolver_with_ds_record();
