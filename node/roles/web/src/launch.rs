@@ -252,6 +252,7 @@ impl Launch {
             (None, _) => Network::Node,
         };
         let sandbox = match (is_sandboxed, spec.requires_sandbox) {
+            (false, _) if spec.manifest.restricts_callers() => Sandbox::Inbound,
             (false, _) => Sandbox::Off,
             (true, false) => Sandbox::On,
             (true, true) => Sandbox::Required,

@@ -26,8 +26,8 @@ impl WebRole {
         rung_sched::blocking(|| restrict_listener(socket, &[], true))
     }
 
-    /// Opens the listener of a private service to its callers. Other apps reach it only if neither
-    /// they nor the service are sandboxed. Established connections keep their filter.
+    /// Opens the listener of a private service to its callers. Other apps reach it only if they
+    /// have no sandbox and the service is not restricted. Established connections keep their filter.
     ///
     /// # Errors
     /// When a caller has no user, or the kernel refuses the filter.
@@ -35,13 +35,13 @@ impl WebRole {
         &self,
         listener: BorrowedFd<'_>,
         callers: &[String],
-        is_sandboxed: bool,
+        is_restricted: bool,
     ) -> io::Result<()> {
         let mut users = Vec::new();
         for app in callers {
             let user = self.shared.user_of(app).await.map_err(io::Error::other)?;
             users.extend(user.map(|(uid, _)| uid));
         }
-        rung_sched::blocking(|| restrict_listener(listener, &users, is_sandboxed))
+        rung_sched::blocking(|| restrict_listener(listener, &users, is_restricted))
     }
 }

@@ -75,6 +75,22 @@ fn a_sandboxed_app_shares_only_the_services_that_it_names() {
         let folder = folder(&mut cluster, "built", sandbox, &rest);
         cluster.ctl(&["deploy", &folder]).expect(1).saying(expected);
     }
+
+    // Without any sandbox, `callers` closes only the service's own ports.
+    deploy(&mut cluster, "ledger", false, &format!("{WEB}\nprivate = true\ncallers = ['till']"));
+    deploy(&mut cluster, "search", false, &format!("{WEB}\nprivate = true"));
+    let services = "[services]\nURL = 'ledger'\nSEARCH = 'search'";
+    deploy(&mut cluster, "till", false, &format!("domain = 'till.test'\n{WEB}\n{services}"));
+    let url = http::get(cluster.http("n1"), "till.test", "/url").unwrap().text();
+    let mut probe = format!("/usr/bin/python3 probe.py {}", url.replace("http://", "service="));
+    for app in ["ledger", "search"] {
+        probe += &format!(" {app}={}:{}", cluster.ip("n1"), cluster.healthy(app)[0].port.unwrap());
+    }
+    for (app, expected) in
+        [("blog", "rw search."), ("till", "rw service search."), ("ledger", "rw ledger search.")]
+    {
+        cluster.ctl(&["run", app, "--", "sh", "-c", &probe]).expect(0).saying(expected);
+    }
 }
 
 // test: slice

@@ -41,6 +41,11 @@ impl Manifest {
         self.service().is_some()
     }
 
+    /// Whether other apps reach it only by naming it in `[services]`.
+    pub fn restricts_callers(&self) -> bool {
+        self.is_sandboxed() || self.service().is_some_and(|it| !it.callers.is_empty())
+    }
+
     /// The services that it calls, with the names of their variables.
     pub fn links(&self) -> impl Iterator<Item = (&String, &ServiceLink)> {
         self.services.iter().flatten()

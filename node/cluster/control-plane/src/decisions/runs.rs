@@ -225,7 +225,16 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
         let preference = (is_avoided, !has_release, is_leader, !runs_apps);
         let is_away =
             !matches!(run.kind, RunKind::Build { .. }) && state.is_away(*node, app.home.as_deref());
-        (!is_alive(*node, view), is_away, crowding, preference, runs.processes, host.share_of(load))
+        let is_exposed = crate::queries::sandbox::is_exposed(&release.manifest, *node, view);
+        (
+            !is_alive(*node, view),
+            is_away,
+            is_exposed,
+            crowding,
+            preference,
+            runs.processes,
+            host.share_of(load),
+        )
     };
     let affinity = Affinity::of_run(run, state).if_up(view);
     let hosts = placer.layout.hosts.iter().filter(|host| {

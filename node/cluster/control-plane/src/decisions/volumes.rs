@@ -10,7 +10,7 @@ use rung_proto::{Code, Failure, NodeId, Role};
 
 use crate::queries::view::View;
 use crate::queries::volumes::{DOWN_MS, require_fence, status};
-use crate::queries::{containers, roles};
+use crate::queries::{containers, roles, sandbox};
 use crate::state::command::Command;
 use crate::state::operation::app_subject;
 use crate::state::restore::RestoreTask;
@@ -42,7 +42,8 @@ pub(crate) fn candidates(
         let count = state.volumes.values().filter(|it| planned(it) == Some(node.id)).count() as u64;
         let free_gib = view.soft.get(&node.id).map_or(0, |soft| soft.host.disk_available >> 30);
         let distance = home.map(|home| (home.dc != node.dc, home.id != node.id));
-        (distance, Reverse(free_gib / (count + 1)), count)
+        let is_exposed = manifest.is_some_and(|it| sandbox::is_exposed(it, node.id, view));
+        (distance, is_exposed, Reverse(free_gib / (count + 1)), count)
     });
     nodes.into_iter().map(|node| node.id).collect()
 }

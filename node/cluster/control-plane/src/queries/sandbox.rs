@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rung_api::soft::NodeSoftState;
 use rung_api::{Change, Finding, Operator, Severity};
 use rung_bundle::Manifest;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, NodeId};
 
 use crate::queries::operators::can_run_apps;
 use crate::queries::view::View;
@@ -21,6 +21,12 @@ impl State {
     pub fn requires_sandbox(&self, app: &str) -> bool {
         self.operators.values().any(|it| it.grant.require_sandbox && it.grant.covers_app(app))
     }
+}
+
+/// Whether a node cannot enforce the isolation that a release declares. Placement avoids it.
+pub(crate) fn is_exposed(manifest: &Manifest, node: NodeId, view: &View) -> bool {
+    manifest.restricts_callers()
+        && view.soft.get(&node).is_some_and(|it| it.sandbox_error.is_some())
 }
 
 /// Names the nodes that may run apps but cannot enforce the sandbox, with their reasons.
@@ -69,7 +75,8 @@ pub(crate) fn check(
         require(&format!("a token for {}", manifest.name), state, view)?;
     }
     let container = super::containers::check(manifest, state, view)?;
-    let warnings = gaps(state, view).filter(|_| is_sandboxed).into_iter().chain(container);
+    let gaps = gaps(state, view).filter(|_| runs_code && manifest.restricts_callers());
+    let warnings = gaps.into_iter().chain(container);
     Ok(warnings.reduce(|first, second| format!("{first}; {second}")).map(|message| {
         let (kind, app) = ("sandbox".to_owned(), Some(manifest.name.clone()));
         (format!("warning: {message}"), Command::Note { kind, message, node: None, app })

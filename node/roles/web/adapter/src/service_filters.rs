@@ -13,7 +13,7 @@ use crate::WebRole;
 #[derive(PartialEq, Eq)]
 struct Policy {
     callers: Vec<String>,
-    is_sandboxed: bool,
+    is_restricted: bool,
 }
 
 /// The policy that each service's listener has.
@@ -43,7 +43,7 @@ impl ServiceFilters {
             }
             let result = role
                 .web
-                .admit_callers(listener.as_fd(), &policy.callers, policy.is_sandboxed)
+                .admit_callers(listener.as_fd(), &policy.callers, policy.is_restricted)
                 .await;
             if let Err(error) = result {
                 tracing::warn!(%error, %service, "cannot open a private service to its callers");
@@ -63,5 +63,5 @@ fn policy(service: &str, releases: &BTreeSet<(String, u32)>, state: &State) -> P
     let mut callers: Vec<_> = calling.map(|(app, _)| app.clone()).collect();
     callers.dedup();
     let manifest = state.apps.get(service).and_then(|app| app.manifest());
-    Policy { callers, is_sandboxed: manifest.is_some_and(|it| it.is_sandboxed()) }
+    Policy { callers, is_restricted: manifest.is_some_and(|it| it.restricts_callers()) }
 }

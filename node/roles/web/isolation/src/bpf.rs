@@ -22,6 +22,9 @@ pub(crate) const AND_CONSTANT: u8 = 0x54;
 pub(crate) const JUMP_IF_CONSTANT: u8 = 0x16;
 pub(crate) const JUMP_UNLESS_CONSTANT: u8 = 0x56;
 const EXIT: u8 = 0x95;
+// Opcodes for pointers, which have 64 bits.
+pub(crate) const LOAD_POINTER: u8 = 0x79;
+pub(crate) const JUMP_IF_NULL: u8 = 0x15;
 
 // Registers.
 const RESULT: u8 = 0;

@@ -74,7 +74,8 @@ impl Support {
         let processes = mounted.is_ok();
         let mounted = mounted.and_then(|()| try_mounts(files::probe).map_err(SandboxError::Files));
         let groups = cgroups.make(rung_cgroups::Owner::Run(String::new()), ResourceLimits::NONE);
-        let filtered = ports::isolate(groups.unified(), first, true).map_err(SandboxError::Ports);
+        let filtered =
+            ports::isolate(groups.unified(), first, Sandbox::Inbound).map_err(SandboxError::Ports);
         groups.remove();
         Self {
             mounts: Isolation { processes, files: mounted.is_ok() },
@@ -95,12 +96,12 @@ impl Support {
         user: Owner,
         groups: &Groups,
     ) -> Result<Isolation, SandboxError> {
-        let is_sandboxed = sandbox != Sandbox::Off;
+        let is_sandboxed = matches!(sandbox, Sandbox::On | Sandbox::Required);
         if let Some(error) = self.error().filter(|_| sandbox == Sandbox::Required) {
             return Err(SandboxError::Required(error));
         }
         if let Some((uid, _)) = user.filter(|_| self.ports) {
-            rung_sched::blocking(|| ports::isolate(groups.unified(), uid, is_sandboxed))
+            rung_sched::blocking(|| ports::isolate(groups.unified(), uid, sandbox))
                 .map_err(SandboxError::Ports)?;
         }
         Ok(Isolation { files: self.mounts.files && is_sandboxed, ..self.mounts })

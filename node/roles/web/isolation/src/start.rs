@@ -31,6 +31,8 @@ pub struct Request {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sandbox {
     Off,
+    /// Other apps cannot connect to its TCP ports. A container is separated in both directions.
+    Inbound,
     /// The parts that work on this node apply.
     On,
     /// The process does not start unless all parts work.

@@ -11,15 +11,20 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 
+use crate::Sandbox;
 use crate::bpf::{
-    self, AND_CONSTANT, CONTEXT, Field, Hook, Instruction, JUMP_IF_CONSTANT, JUMP_UNLESS_CONSTANT,
-    LOAD, Rule, SCRATCH,
+    self, AND_CONSTANT, CONTEXT, Field, Hook, Instruction, JUMP_IF_CONSTANT, JUMP_IF_NULL,
+    JUMP_UNLESS_CONSTANT, LOAD, LOAD_POINTER, Rule, SCRATCH,
 };
 
 /// Offsets in the kernel's `struct __sk_buff`.
 const PRIORITY: i16 = 32;
 const INGRESS_INTERFACE: i16 = 36;
 const INTERFACE: i16 = 40;
+const SOCKET: i16 = 168;
+/// An offset in `struct bpf_sock`, and one of its values.
+const SOCKET_STATE: i16 = 72;
+const TCP_LISTEN: u32 = 10;
 /// The index of `lo`, which carries the packets for all of the machine's own addresses.
 const LOOPBACK: u32 = 1;
 
@@ -34,7 +39,8 @@ pub(crate) fn label(id: u32, is_sandboxed: bool) -> u32 {
 }
 
 /// Attaches both programs to a version 2 cgroup.
-pub(super) fn isolate(cgroup: Option<&Path>, uid: u32, is_sandboxed: bool) -> io::Result<()> {
+pub(super) fn isolate(cgroup: Option<&Path>, uid: u32, sandbox: Sandbox) -> io::Result<()> {
+    let is_sandboxed = matches!(sandbox, Sandbox::On | Sandbox::Required);
     let cgroup = cgroup.ok_or_else(|| io::Error::other("cannot create a version 2 cgroup"))?;
     let rule = Rule {
         when: vec![Field { offset: INTERFACE, value: LOOPBACK }],
@@ -45,12 +51,26 @@ pub(super) fn isolate(cgroup: Option<&Path>, uid: u32, is_sandboxed: bool) -> io
         Hook::Egress,
         &[block_containers(INTERFACE, is_sandboxed), bpf::compile(&[rule])].concat(),
     )?;
-    bpf::attach(
-        cgroup,
-        Hook::Ingress,
-        &[block_containers(INGRESS_INTERFACE, is_sandboxed), filter(&[uid], is_sandboxed, 1)?]
-            .concat(),
-    )
+    let ingress = |is_closed| -> io::Result<_> {
+        Ok([block_containers(INGRESS_INTERFACE, is_closed), filter(&[uid], is_closed, 1)?].concat())
+    };
+    let mut program = ingress(is_sandboxed)?;
+    if sandbox == Sandbox::Inbound {
+        program.splice(..0, for_listeners(&ingress(true)?)?);
+    }
+    bpf::attach(cgroup, Hook::Ingress, &program)
+}
+
+/// Runs `program` if the packet is for a listening TCP socket, and otherwise continues after it.
+fn for_listeners(program: &[Instruction]) -> io::Result<Vec<Instruction>> {
+    let skip = i16::try_from(program.len()).map_err(io::Error::other)?;
+    let test = [
+        Instruction::new(LOAD_POINTER, SCRATCH, CONTEXT, SOCKET, 0),
+        Instruction::new(JUMP_IF_NULL, SCRATCH, 0, skip + 2, 0),
+        Instruction::new(LOAD, SCRATCH, SCRATCH, SOCKET_STATE, 0),
+        Instruction::new(JUMP_UNLESS_CONSTANT, SCRATCH, 0, skip, TCP_LISTEN),
+    ];
+    Ok([&test[..], program].concat())
 }
 
 /// Drops a packet on a container's veth if either side is sandboxed, and otherwise continues.
