@@ -83,6 +83,9 @@ pub struct CopyArguments {
     /// Copy only files whose size or modification time differs, and keep that time; deletes nothing
     #[arg(long)]
     pub sync: bool,
+    /// Do not read or copy the private ACLs of objects
+    #[arg(long)]
+    pub no_acl: bool,
     /// List the copies without making them; exit 3 if there are any
     #[arg(long)]
     pub dry_run: bool,

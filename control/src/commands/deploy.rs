@@ -1,5 +1,6 @@
 //! `ctl deploy`: packs a folder, uploads the bundle, and deploys it.
 
+mod acls;
 mod backlogs;
 pub(super) mod compose;
 mod page_cache;
@@ -75,6 +76,7 @@ async fn deploy_app(
         pack(screen, folder.clone(), rung_toml.clone(), excluded.collect()).await?
     };
     describe(screen, &packed);
+    acls::check(client, folder, &packed.manifest).await?;
     page_cache::warn(screen, &packed.manifest, std::slice::from_ref(folder));
     if let Some(build) = &packed.manifest.build {
         show_build_plan(screen, &selected, build)?;

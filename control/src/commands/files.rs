@@ -1,5 +1,6 @@
 //! `ctl files`. The node provides a bucket's endpoint and keys, and the data moves over S3.
 
+mod acl;
 mod copy;
 mod local;
 mod location;

@@ -13,6 +13,7 @@ use rung_proto::{Code, Failure};
 use rung_s3_client::{Attributes, ReaderSource, Source};
 use tokio::sync::Semaphore;
 
+use super::acl::Acls;
 use super::local::{Output, path_below};
 use super::location::{Argument, Location, Remote};
 use super::sync::{time_attribute, upload_time, version};
@@ -38,7 +39,8 @@ pub async fn run(screen: &Screen, client: &Client, args: CopyArguments) -> Resul
     let CopyArguments { dry_run, sync, .. } = args;
     let summary = Summary { dry_run, unchanged: sync.then_some(0), ..Summary::default() }.into();
     let slots = Semaphore::new(PARALLEL_COPIES);
-    let copier = Copier { screen, dry_run, sync, slots, summary, moved: AtomicU64::new(0) };
+    let acls = Acls::new(&from, &to, &args).await?;
+    let copier = Copier { screen, dry_run, sync, acls, slots, summary, moved: AtomicU64::new(0) };
     let prints_data = matches!(to, Location::Stream) && !args.dry_run;
     let work = async {
         if args.recursive { copier.folder(&from, &to).await } else { copier.single(from, to).await }
@@ -89,6 +91,7 @@ struct Copier<'a> {
     screen: &'a Screen,
     dry_run: bool,
     sync: bool,
+    acls: Acls,
     slots: Semaphore,
     summary: RefCell<Summary>,
     /// Bytes so far, including those of unfinished copies.
@@ -247,9 +250,16 @@ impl Copier<'_> {
         let Some(source) = version(from, *uploaded).await? else { return Ok(()) };
         let is_folder = matches!(to, Location::Local(path) if path.is_dir())
             && matches!(from, Location::Remote(marker) if marker.is_folder());
-        let is_unchanged = is_folder
-            || source.modified.is_some()
-                && version(to, None).await?.is_some_and(|it| it.matches(&source));
+        let copy = if is_folder { None } else { version(to, None).await? };
+        let is_unchanged = match copy.filter(|it| it.modified.is_some() && it.matches(&source)) {
+            // Other services do not report ACLs with the object.
+            Some(copy)
+                if !copy.is_private && matches!(to, Location::Remote(it) if !it.is_outside()) =>
+            {
+                !self.acls.is_private(from, source.is_private).await?
+            }
+            copy => is_folder || copy.is_some(),
+        };
         if is_unchanged {
             *self.summary.borrow_mut().unchanged.get_or_insert(0) += 1;
             return Ok(());
@@ -296,7 +306,10 @@ impl Copier<'_> {
             }
             (Location::Remote(remote), _) => {
                 let download = remote.client.get(&remote.key).await.map_err(remote.failed())?;
-                let info = download.info.clone();
+                let mut info = download.info.clone();
+                if self.acls.is_private(from, info.is_private).await? {
+                    info.attributes.insert("x-amz-acl".to_owned(), "private".into());
+                }
                 return self.write(to, info.attributes, info.size, modified, download).await;
             }
         };

@@ -152,6 +152,10 @@ impl Remote {
         Self { client: self.client.clone(), bucket: self.bucket.clone(), key }
     }
 
+    pub fn is_outside(&self) -> bool {
+        self.bucket.starts_with("s3://")
+    }
+
     pub fn is_folder(&self) -> bool {
         self.key.is_empty() || self.key.ends_with('/')
     }

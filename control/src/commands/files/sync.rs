@@ -19,6 +19,8 @@ pub struct Version {
     pub modified: Option<SystemTime>,
     /// How long an overwrite can still get the same time, so that no later run would notice it.
     pub settles_in: Option<Duration>,
+    /// See [`rung_s3_client::ObjectInfo::is_private`].
+    pub is_private: bool,
 }
 
 impl Version {
@@ -32,7 +34,7 @@ pub async fn version(
     location: &Location,
     uploaded: Option<SystemTime>,
 ) -> Result<Option<Version>, Failure> {
-    let mut settles_in = None;
+    let (mut settles_in, mut is_private) = (None, false);
     let (size, modified) = match location {
         Location::Stream => (None, None),
         Location::Local(path) => match fs::metadata(path) {
@@ -42,6 +44,7 @@ pub async fn version(
         },
         Location::Remote(remote) => match Box::pin(remote.client.head(&remote.key)).await {
             Ok(object) => {
+                is_private = object.is_private;
                 let stored = stored_time(&object.attributes);
                 if let (None, Some(uploaded)) = (stored, uploaded) {
                     let now = object.date.unwrap_or_else(SystemTime::now);
@@ -53,7 +56,7 @@ pub async fn version(
             Err(error) => return Err(remote.failed()(error)),
         },
     };
-    Ok(Some(Version { size, modified, settles_in }))
+    Ok(Some(Version { size, modified, settles_in, is_private }))
 }
 
 /// Some servers list the time in milliseconds, while `Last-Modified` has only seconds.

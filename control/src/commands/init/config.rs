@@ -201,8 +201,7 @@ impl Config {
         }
         if self.bucket || !self.uploads.is_empty() {
             let comment = "# Replicated storage for uploads: an S3 bucket, and shared directories.";
-            let acl = if self.bucket { "\nhonor_private_acl = true" } else { "" };
-            sections.push(format!("{comment}\n[files]{}{acl}", dirs(&self.uploads)));
+            sections.push(format!("{comment}\n[files]{}", dirs(&self.uploads)));
         }
         if !self.volume.is_empty() {
             let comment = "# Retained across deploys on one node's disk. Not replicated.";

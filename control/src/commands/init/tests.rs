@@ -74,14 +74,14 @@ fn the_release_command_creates_the_data_directories_of_an_entry_point() {
 }
 
 #[test]
-fn an_app_with_an_s3_library_gets_a_bucket_that_honors_private_acls() {
+fn an_app_with_an_s3_library_gets_a_bucket() {
     for (file, expected) in [
-        (("requirements.txt", "django-storages[s3]"), Some(true)),
-        (("package.json", r#"{"dependencies": {"@aws-sdk/client-s3": "3"}}"#), Some(true)),
-        (("requirements.txt", "flask"), None),
+        (("requirements.txt", "django-storages[s3]"), true),
+        (("package.json", r#"{"dependencies": {"@aws-sdk/client-s3": "3"}}"#), true),
+        (("requirements.txt", "flask"), false),
     ] {
         let (manifest, ..) = initialized(&[file, ("Procfile", "web: serve")]);
-        assert_eq!(manifest.bucket.and_then(|it| it.honor_private_acl), expected, "{file:?}");
+        assert_eq!(manifest.bucket.is_some(), expected, "{file:?}");
     }
 }
 

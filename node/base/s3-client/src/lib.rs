@@ -78,6 +78,8 @@ pub struct ObjectInfo {
     pub attributes: Attributes,
     /// The server's clock at the response, rounded down to seconds.
     pub date: Option<SystemTime>,
+    /// Whether it has a private ACL. Only Rung reports that; see [`Client::is_public_read`].
+    pub is_private: bool,
 }
 
 impl ObjectInfo {
@@ -101,6 +103,7 @@ impl ObjectInfo {
             etag: text("etag").map(str::to_owned),
             attributes,
             date: text("date").and_then(|date| httpdate::parse_http_date(date).ok()),
+            is_private: text("x-rung-acl") == Some("private"),
         }
     }
 }
@@ -136,6 +139,12 @@ impl Client {
     pub async fn head(&self, key: &str) -> Result<ObjectInfo, S3Error> {
         let (headers, _) = self.call(&Request::object(Method::HEAD, key)?).await?;
         Ok(ObjectInfo::from_headers(&headers))
+    }
+
+    /// Whether an object's ACL lets everyone read it.
+    pub async fn is_public_read(&self, key: &str) -> Result<bool, S3Error> {
+        let request = Request::object(Method::GET, key)?.query(&[("acl", "")]);
+        xml::is_public_read(&self.call(&request).await?.1)
     }
 
     /// Succeeds also if there is no such object.

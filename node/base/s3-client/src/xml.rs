@@ -95,6 +95,36 @@ pub fn completed(body: &[u8]) -> Result<(), S3Error> {
     parse::<Completed>("CompleteMultipartUploadResult", body).map(drop)
 }
 
+/// Whether the response to GetObjectAcl lets everyone read.
+pub fn is_public_read(body: &[u8]) -> Result<bool, S3Error> {
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "PascalCase")]
+    struct Policy {
+        access_control_list: Grants,
+    }
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "PascalCase")]
+    struct Grants {
+        grant: Vec<Grant>,
+    }
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "PascalCase")]
+    struct Grant {
+        grantee: Grantee,
+        permission: String,
+    }
+    #[derive(Default, Deserialize)]
+    struct Grantee {
+        #[serde(default, rename = "URI")]
+        uri: String,
+    }
+    let grants = parse::<Policy>("AccessControlPolicy", body)?.access_control_list.grant;
+    Ok(grants.iter().any(|it| {
+        it.grantee.uri.ends_with("/global/AllUsers")
+            && matches!(it.permission.as_str(), "READ" | "FULL_CONTROL")
+    }))
+}
+
 fn parse<T: DeserializeOwned>(root: &str, body: &[u8]) -> Result<T, S3Error> {
     let text = std::str::from_utf8(body).map_err(invalid)?.trim_start();
     let mut reader = quick_xml::Reader::from_str(text);

@@ -303,6 +303,9 @@ declare! {
         /// The endpoint and the keys of an app's bucket.
         GetBucketAccess(app): () => BucketAccess =
             get("roles/files/{app}/access", Operate).audit("read the keys of the bucket of {}");
+        /// The first of these prefixes that may have objects whose private ACL is not honored yet.
+        FindPrivateObjects(app): Vec<String> => Option<String> =
+            query("roles/files/{app}/private-objects", Operate);
     }
 
     /// Redis

@@ -18,7 +18,8 @@ pub struct Bucket {
     pub domain: Option<String>,
     /// Key prefixes that can be read without a signature.
     pub public: Vec<String>,
-    /// Whether an object with a private ACL needs a signature even below such a prefix.
+    /// Whether an object with a private ACL needs a signature even below such a prefix. The leader
+    /// stores the default, `true`, so only releases from before [`Self::ACL_FORMAT`] lack a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub honor_private_acl: Option<bool>,
     /// Shared directories, without a final slash: relative to the app's folder, or absolute in an
@@ -39,6 +40,9 @@ pub struct ExternalBucket {
 }
 
 impl Bucket {
+    /// The cluster format from which new releases honor private ACLs by default.
+    pub const ACL_FORMAT: u32 = 22;
+
     /// The key prefix of the files in a shared directory, such as `media/`.
     pub fn prefix_of(dir: &str) -> String {
         format!("{}/", dir.trim_start_matches('/'))

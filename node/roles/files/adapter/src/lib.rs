@@ -1,6 +1,7 @@
 //! The role `files` on a node: the replicas of buckets, the S3 port, shared directories, and the
 //! requests of `ctl files`. `rung_storage` manages the stores that hold the buckets' metadata.
 
+mod acls;
 mod buckets;
 mod cleanup;
 mod failed_writes;

@@ -19,6 +19,9 @@ pub async fn answer(role: &FilesRole, request: RoleRequest) -> Result<Bytes, Fai
             respond(&it, &list(&role.host.control.state(), &role.host.view()))
         }
         FilesApi::GetBucketAccess(it) => respond(&it, &access(role, &it.app).await?),
+        FilesApi::FindPrivateObjects(it) => {
+            respond(&it, &crate::acls::find_private(role, &it.app, request.body(&it)?).await)
+        }
     }
 }
 

@@ -31,4 +31,5 @@ mod xml;
 
 pub use buckets::{BucketConfig, Site};
 pub use counters::Counters;
+pub use operations::acl::is_private;
 pub use server::{Limits, Server, ServerConfig, ServerError};

@@ -26,6 +26,7 @@ pub fn record(config: &BucketConfig, canned: Option<&str>, attributes: &mut Attr
     }
 }
 
+/// Whether an object has a private ACL.
 pub fn is_private(object: &Object) -> bool {
     object.attributes.get(ATTRIBUTE).is_some_and(|acl| acl == PRIVATE)
 }

@@ -32,6 +32,10 @@ pub async fn get(
     for (name, value) in object.attributes.iter().filter(|(name, _)| is_sent(name)) {
         set_named(&mut response, name, value);
     }
+    // Unlike GetObjectAcl, this does not depend on the bucket's settings. `ctl files cp` reads it.
+    if acl::is_private(&object) {
+        response.set_static("x-rung-acl", "private");
+    }
     // Files from a shared directory have none.
     if status.is_success() && !response.headers().contains_key(CONTENT_TYPE) {
         response.set(CONTENT_TYPE, &attributes::guess_content_type(key));
