@@ -102,9 +102,17 @@ pub struct CronJob {
     /// A name from the IANA time zone database.
     pub timezone: String,
     pub task: Task,
+    /// Whether the manifest has the key `timeout`. Since format 22.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_timeout_key: bool,
 }
 
 impl CronJob {
+    /// Whether the cluster chooses the timeout. The stored one is then an hour.
+    pub fn has_default_timeout(&self) -> bool {
+        !self.has_timeout_key && self.task.limits.timeout_ms == milliseconds(HOUR)
+    }
+
     /// The first due time after `after_ms`, in milliseconds since 1970.
     pub fn next_after(&self, after_ms: u64) -> Option<u64> {
         Schedule::new(&self.schedule, &self.timezone).ok()?.next_after(after_ms)
@@ -225,7 +233,8 @@ pub(super) fn cron_jobs(
         reader.read(&raw.schedule, |text| Schedule::new(text, &timezone).map_err(describe))?;
         let command = reader.read(&raw.command, |text| command(text))?;
         let task = Task { command, limits: raw.limits(reader, HOUR)?, check: None, page: None };
-        let job = CronJob { schedule: raw.schedule.into_inner(), timezone, task };
+        let has_timeout_key = raw.timeout.is_some();
+        let job = CronJob { schedule: raw.schedule.into_inner(), timezone, task, has_timeout_key };
         jobs.insert(name.into_inner(), job);
     }
     Ok(jobs)

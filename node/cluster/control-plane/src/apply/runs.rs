@@ -142,7 +142,12 @@ impl Attempt<'_> {
                     ended_ms: self.proposal.at_ms,
                     result: RunResult::new(result.outcome.clone(), cause),
                 };
-                app.cron.entry(name.clone()).and_modify(|job| job.last = Some(last));
+                if let Some(job) = app.cron.get_mut(name) {
+                    if self.machine.state.format >= 22 {
+                        job.count_run(&last);
+                    }
+                    job.last = Some(last);
+                }
                 self.put_app(app);
                 if !result.outcome.is_success() {
                     let message = format!("{} of {} {}", run.kind, run.app, result.outcome);
@@ -193,6 +198,9 @@ pub(super) fn follow_cron_jobs(app: &mut AppRecord, manifest: &Manifest, now_ms:
         let old = before.get(name);
         if old.is_none_or(|old| (&old.schedule, &old.timezone) != (&job.schedule, &job.timezone)) {
             record.handled_ms = record.handled_ms.max(now_ms);
+        }
+        if old.is_some_and(|old| old.task.command != job.task.command) {
+            record.quick_runs = None;
         }
     }
 }

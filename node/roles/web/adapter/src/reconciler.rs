@@ -164,6 +164,13 @@ impl Reconciler {
             let previous = built.map(|it| it.layers.clone()).unwrap_or_default();
             let current = current.map(|release| release.layers(&self.role.platform));
             let build = BuildContext { format: state.format, current, previous };
+            let mut manifest = release.manifest.clone();
+            if let RunKind::Cron { name } = &run.kind
+                && let Some(job) = manifest.cron.get_mut(name)
+            {
+                // The default depends on the job's earlier runs.
+                job.task.limits.timeout_ms = state.run_timeout_ms(run);
+            }
             specs.push(InstanceSpec {
                 id: run.id,
                 app: run.app.clone(),
@@ -173,7 +180,7 @@ impl Reconciler {
                     RunKind::Build { .. } => vec![release.digest],
                     _ => release.layers(&self.role.platform),
                 },
-                manifest: release.manifest.clone(),
+                manifest,
                 checks_home_page: false,
                 has_legacy_check: false,
                 is_first_release: false,

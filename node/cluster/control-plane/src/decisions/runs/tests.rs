@@ -281,6 +281,43 @@ fn a_cron_job_fires_each_minute_skips_while_it_runs_and_catches_up_once() {
 }
 
 #[test]
+fn a_cron_job_may_run_for_a_day_unless_it_is_always_quick_or_has_a_timeout() {
+    const HOUR: u64 = 3600 * SECOND;
+    // Lets the next run take this long, and returns the timeout that it had.
+    let run = |world: &mut World, took_ms: u64, code| {
+        world.outcome = None;
+        world.until(|world| world.active().is_some_and(|run| run.start.is_some()));
+        let run = world.active().unwrap().clone();
+        let timeout_ms = world.machine.state.run_timeout_ms(&run);
+        world.view.now_ms += took_ms;
+        world.tick();
+        world.outcome = Some(RunOutcome::Exited { code });
+        world.until(|world| world.active().is_none());
+        let last = world.app().cron["tick"].last.as_ref().unwrap();
+        assert_eq!((last.id, &last.result.outcome), (run.id, &RunOutcome::Exited { code }));
+        timeout_ms
+    };
+    let mut world = World::new();
+    let deploy = world.deploy("", None);
+    world.finish(deploy);
+    assert_eq!(run(&mut world, 5 * HOUR, 0), 24 * HOUR);
+    for (took_ms, code) in [(660 * SECOND, 0), (0, 1)] {
+        for _ in 0..10 {
+            assert_eq!(run(&mut world, 540 * SECOND, 0), 24 * HOUR);
+        }
+        assert_eq!(run(&mut world, took_ms, code), HOUR);
+    }
+    assert_eq!(run(&mut world, 0, 0), 24 * HOUR);
+
+    for (setting, expected) in [("timeout = '1h'", HOUR), ("timeout = '2h'", 2 * HOUR)] {
+        let deploy = world.deploy(setting, None);
+        world.finish(deploy);
+        world.until(|world| world.active().is_none());
+        assert_eq!(run(&mut world, 0, 0), expected);
+    }
+}
+
+#[test]
 fn a_release_is_built_once_per_platform_and_its_stores_come_after_that() {
     let mut world = World::new();
     world.view.soft.get_mut(&NodeId(3)).unwrap().platform = "arm".to_owned();
