@@ -87,6 +87,7 @@ pub fn with_workers(mut release: ReleaseRecord, instances: Instances) -> Release
         drain_timeout_ms: 600_000,
         auto_rollback: None,
         strategy: Default::default(),
+        has_strategy_key: false,
         limits: Default::default(),
     };
     release.manifest.workers.insert("resize".to_owned(), worker);

@@ -277,6 +277,7 @@ impl Manifest {
                 drain_timeout_ms: service.stop_timeout_ms,
                 auto_rollback: None,
                 strategy: Strategy::Rolling,
+                has_strategy_key: false,
                 limits: service.limits,
             };
             self.workers.insert(name.clone(), worker);

@@ -143,6 +143,7 @@ fn workers_are_read_with_their_defaults() {
         drain_timeout_ms,
         auto_rollback: None,
         strategy: Strategy::Rolling,
+        has_strategy_key: false,
         limits: ResourceLimits::NONE,
     };
     let range = Instances { min: 0, max: 50 };

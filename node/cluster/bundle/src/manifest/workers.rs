@@ -62,6 +62,9 @@ pub struct Worker {
     pub drain_timeout_ms: u64,
     #[serde(default, skip_serializing_if = "Strategy::is_rolling")]
     pub strategy: Strategy,
+    /// Whether the manifest has the key `strategy`. Since format 22.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_strategy_key: bool,
     /// Whether a new worker runs on probation. The default is that of `[web]`. Since format 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_rollback: Option<bool>,
@@ -140,6 +143,7 @@ impl Reader<'_> {
             target_wait_ms,
             drain_timeout_ms: self.duration(raw.drain_timeout.as_ref(), DEFAULT_DRAIN)?,
             strategy: raw.strategy.unwrap_or_default(),
+            has_strategy_key: raw.strategy.is_some(),
             auto_rollback: raw.auto_rollback,
             limits: limits(*self, &raw.memory, &raw.cpu, &raw.processes)?,
             command: raw.command.into_inner(),

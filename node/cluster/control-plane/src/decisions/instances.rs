@@ -2,7 +2,10 @@
 //! drain, whose records to remove.
 //!
 //! The rule: nothing that takes requests is taken away before what replaces it
-//! takes requests, data center by data center. `strategy = "replace"` reverses it.
+//! takes requests, data center by data center. `strategy = "replace"` reverses it, and so does a
+//! [`singleton`] worker.
+
+pub(crate) mod singleton;
 
 use std::collections::BTreeMap;
 
@@ -139,7 +142,7 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
     }
     let mut kept_on: BTreeMap<NodeId, u32> = BTreeMap::new();
     let mut surplus: Vec<Seen> = Vec::new();
-    let mut is_stopping = false;
+    let (mut is_stopping, mut awaits_exit) = (false, false);
     for seen in look_at(group, state, view) {
         let record = seen.record;
         if is_over(record, state, view) {
@@ -150,6 +153,7 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
             commands.push(seen.stop());
         }
         is_stopping |= record.drain && !record.retiring;
+        awaits_exit |= record.drain && singleton::delays_successor(record, view);
         if record.drain || (seen.failed && is_remembered(record, state, view)) {
             continue;
         }
@@ -181,6 +185,7 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
         return commands;
     }
     let mut new = placements(app, process, &wanted, &kept_on, state);
+    let stops_first = group.is_singleton && (awaits_exit || !surplus.is_empty());
     let trial = Trial::of(&app.name, process, state);
     if let Some(trial) = trial.filter(|it| it.retains_old(group, state, view)) {
         new.truncate(trial.candidate(group, state).is_none().into());
@@ -190,6 +195,10 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
             |it| !matches!(it, Command::PlaceInstance { release, .. } if *release == rejected),
         );
         surplus.retain(|seen| seen.fresh || app.target(seen.dc) != Some(rejected));
+    }
+    if stops_first && !new.is_empty() {
+        commands.extend(surplus.iter().map(Seen::stop));
+        return commands;
     }
     commands.extend(new);
     // A process that only moves for balance stays until its replacement is healthy.

@@ -242,7 +242,7 @@ pub(super) fn set_env(
     };
     if let Some(current) = app.current.zip(app.current_manifest()) {
         crate::decisions::rollout::add_steps(&mut operation.steps, app, current, state);
-        crate::decisions::rollout::probation::add_steps(&mut operation.steps, current, state);
+        crate::decisions::rollout::probation::add_steps(&mut operation.steps, current, state, view);
     }
     let save = Command::SaveEnv { app: name.to_owned() };
     // During an upgrade, variables can still be changed, but without a rollback.

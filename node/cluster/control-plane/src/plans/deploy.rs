@@ -32,6 +32,10 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if let Some(project) = &mut release.manifest.project {
         project.declared.take_if(|_| state.format < Declared::FORMAT);
     }
+    if state.format < 22 {
+        release.manifest.workers.values_mut().for_each(|it| it.has_strategy_key = false);
+        release.manifest.cron.values_mut().for_each(|it| it.has_timeout_key = false);
+    }
     let (manifest, app) = (&release.manifest, release.manifest.name.clone());
     let existing = state.apps.get(&app);
     if existing.is_some_and(|app| app.removing) {
@@ -102,7 +106,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if let Some(existing) = existing {
         crate::decisions::rollout::add_steps(&mut steps, existing, (number, manifest), state);
     }
-    crate::decisions::rollout::probation::add_steps(&mut steps, (number, manifest), state);
+    crate::decisions::rollout::probation::add_steps(&mut steps, (number, manifest), state, view);
     steps.extend(databases::vote_step(new_stores, state));
     let mut compensation = compensation(existing, manifest, number, drain, state);
     if let Some(app @ AppRecord { current: Some(current), .. }) = adopting {

@@ -99,6 +99,7 @@ impl Node {
                 Some(process) if record.drain => match process.status.state {
                     InstanceState::Healthy => {
                         process.status.state = InstanceState::Draining;
+                        process.status.since_ms = now;
                         process.next_ms = now + random.between(100, 3_000);
                     }
                     InstanceState::Starting | InstanceState::Failed => {

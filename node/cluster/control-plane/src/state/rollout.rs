@@ -27,6 +27,9 @@ pub struct Probation {
     pub app: String,
     pub release: u32,
     pub workers: Vec<String>,
+    /// The workers that were crashing when the change was planned. Since format 22.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing: Vec<String>,
 }
 
 impl Watch {

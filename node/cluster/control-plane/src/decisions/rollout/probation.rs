@@ -1,4 +1,5 @@
-//! Tries one new worker of each type before the old ones stop.
+//! Tries one new worker of each type before the old ones stop. A singleton has stopped already,
+//! and a rollback starts it again.
 //!
 //! Its node times the probation and reports the crashes (see [`rung_api::probation`]), so all
 //! probations run concurrently, and also during the watch of the web processes. The change is
@@ -33,6 +34,7 @@ pub(crate) fn add_steps(
     steps: &mut Vec<StepRecord>,
     (release, manifest): (u32, &Manifest),
     state: &State,
+    view: &View,
 ) {
     let app = state.apps.get(&manifest.name);
     let is_tried = |(name, worker): &(&String, &Worker)| {
@@ -44,7 +46,12 @@ pub(crate) fn add_steps(
         return;
     }
     let is_deploy = app.is_none_or(|app| app.current != Some(release));
-    let probation = Probation { app: manifest.name.clone(), release, workers };
+    let has_failed = |name: &&String| {
+        let mut old = state.processes_of(&manifest.name, Some(name.as_str()));
+        state.format >= 22 && old.any(|it| is_failing(it, view.now_ms, view))
+    };
+    let failing = workers.iter().filter(has_failed).cloned().collect();
+    let probation = Probation { app: manifest.name.clone(), release, workers, failing };
     for planned in std::mem::take(steps) {
         if let Work::Converged { dc, .. } = &planned.work
             && (is_deploy || steps.is_empty())
@@ -64,6 +71,16 @@ fn is_stopped(app: Option<&AppRecord>, name: &str, new: &Worker) -> bool {
     let record = app.and_then(|app| app.workers.get(name));
     record.is_some_and(|it| it.want == 0 && it.scale.is_none())
         || new.instances.max == 0 && old.is_none_or(|old| old.instances != new.instances)
+}
+
+/// Whether an old worker crashes regardless of the change that began at `start_ms`.
+fn is_failing(worker: &InstanceRecord, start_ms: u64, view: &View) -> bool {
+    let fails = |it: &InstanceStatus| {
+        it.state == InstanceState::Failed
+            || it.is_crash_looping
+            || it.restarts > 0 && it.since_ms >= start_ms.saturating_sub(RECENT_CRASH_MS)
+    };
+    !worker.drain && view.instance(worker.node, worker.id).is_some_and(fails)
 }
 
 fn find<'a>(operation: &'a OperationRecord, app: &str) -> Option<&'a Probation> {
@@ -133,6 +150,7 @@ impl<'a> Trial<'a> {
     /// Whether the old workers must keep running.
     pub fn retains_old(&self, group: &Group, state: &State, view: &View) -> bool {
         self.is_open
+            && !group.is_singleton
             && self.can_fall_back(group, state)
             && group.instances.iter().any(|it| !it.drain && !is_on_target(it, group.app, state))
             && !matches!(self.verdict(group, state, view), Some(Verdict::Pass))
@@ -148,10 +166,14 @@ impl<'a> Trial<'a> {
     }
 
     fn can_fall_back(&self, group: &Group, state: &State) -> bool {
+        let is_old = |it: &&InstanceRecord| !it.drain && !self.is_new(it, group.app, state);
+        let current = group.app.current_manifest();
+        let can_restart_old =
+            group.is_singleton && current.is_some_and(|it| it.workers.contains_key(self.worker));
         !group.is_exclusive
             && !self.operation.compensation.is_empty()
             && group.app.want(group.process) > 0
-            && group.instances.iter().any(|it| !it.drain && !self.is_new(it, group.app, state))
+            && (can_restart_old || group.instances.iter().any(is_old))
     }
 
     /// `None` without a new instance.
@@ -205,14 +227,10 @@ impl<'a> Trial<'a> {
     }
 
     fn old_workers_fail(&self, group: &Group, state: &State, view: &View) -> bool {
-        let since_ms = self.operation.created_ms.saturating_sub(RECENT_CRASH_MS);
-        let fails = |it: &InstanceStatus| {
-            it.state == InstanceState::Failed
-                || it.is_crash_looping
-                || it.restarts > 0 && it.since_ms >= since_ms
-        };
+        let probation = find(self.operation, &group.app.name);
         let mut old = group.instances.iter().filter(|it| !self.is_new(it, group.app, state));
-        old.any(|it| !it.drain && view.instance(it.node, it.id).is_some_and(fails))
+        probation.is_some_and(|it| it.failing.iter().any(|name| name == self.worker))
+            || old.any(|it| is_failing(it, self.operation.created_ms, view))
     }
 
     /// Empty if its jobs cannot be counted.

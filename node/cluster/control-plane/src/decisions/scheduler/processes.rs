@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rung_proto::{NodeId, Role};
 
+use crate::decisions::instances::singleton;
 use crate::decisions::rollout::probation::Trial;
 use crate::queries::view::View;
 use crate::state::rules::{Owners, rules};
@@ -50,7 +51,7 @@ impl<'a> Layout<'a> {
         for record in state.instances.values() {
             by_app.entry(&record.app).or_default().push(record);
         }
-        let mut groups = Vec::new();
+        let (mut groups, consumers) = (Vec::new(), singleton::consumers(view));
         for app in state.apps.values() {
             let mut kinds: BTreeMap<_, _> = app.processes().map(|it| (it, Vec::new())).collect();
             for record in by_app.remove(app.name.as_str()).unwrap_or_default() {
@@ -58,6 +59,7 @@ impl<'a> Layout<'a> {
             }
             for (process, instances) in kinds {
                 let mut group = Group::new(app, process, instances, &dcs, view);
+                group.is_singleton = singleton::is_singleton(&group, &consumers);
                 if group.want == 0 {
                     let trial = Trial::of(&app.name, process, state);
                     group.want = trial.is_some_and(|it| it.needs_instance(app, &dcs)).into();

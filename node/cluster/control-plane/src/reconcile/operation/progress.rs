@@ -1,5 +1,6 @@
 //! What is seen of the work of an operation's step.
 
+use rung_api::UpgradePhase;
 use rung_api::soft::{CopyKind, CopyState, CopyStatus, InstanceState};
 use rung_proto::{Code, Failure, NodeId, Role};
 
@@ -53,6 +54,18 @@ pub(super) fn reached(step: &StepRecord, state: &State, view: &View) -> u64 {
                 && databases::shards_told(database, view).any(|it| it.is_compacting);
             let slots = databases::slots_in_place(database, state, view);
             slots.max(step.reached + u64::from(has_compacted))
+        }
+        // A node that restarts first lets its workers finish, which their `drain_timeout` bounds.
+        Work::Upgrade(_) => {
+            let finishes_jobs = view.soft.values().any(|soft| {
+                view.is_up(soft.node)
+                    && matches!(soft.upgrade.attempt, Some((_, UpgradePhase::Stopping)))
+                    && soft
+                        .instances
+                        .iter()
+                        .any(|it| it.process.is_some() && it.state == InstanceState::Draining)
+            });
+            if finishes_jobs { view.now_ms / 5_000 } else { 0 }
         }
         _ => 0,
     }
@@ -306,7 +319,7 @@ fn converged(app: &AppRecord, dc: &str, undoing: bool, state: &State, view: &Vie
     // A process without a running predecessor can be placed in a data center that is done.
     let may_wander = |group: &&Group| {
         let healthy = group.instances.iter().filter(|it| view.is_healthy(it.node, it.id));
-        group.is_exclusive || (!undoing && healthy.count() < group.want as usize)
+        group.stops_first() || (!undoing && healthy.count() < group.want as usize)
     };
     let wandering: Vec<_> = groups.iter().filter(may_wander).map(|it| it.process).collect();
     let is_covered = |node: NodeId, process: Option<&str>| {

@@ -69,8 +69,8 @@ fn cost(group: &Group, hosts: &[Host], index: usize) -> Option<Cost> {
         None if group.may_start_on(hosts, index) => Place::New,
         None => return None,
     };
-    // With `strategy = "replace"`, a process starts where its predecessor has stopped.
-    let is_claimed = host.is_pinned_with(group.tier, 0) || (group.is_exclusive && here.is_some());
+    // A process whose predecessor has stopped first starts on the same node.
+    let is_claimed = host.is_pinned_with(group.tier, 0) || (group.stops_first() && here.is_some());
     let competing = if host.is_ample_for(&group.app.name) { Load::default() } else { host.load };
     Some(Cost {
         place,

@@ -44,6 +44,8 @@ pub(crate) struct Group<'a> {
     pub instances: Vec<&'a InstanceRecord>,
     /// Whether old processes must exit before new ones start.
     pub is_exclusive: bool,
+    /// See [`instances::singleton`]. It is never set together with `is_exclusive`.
+    pub is_singleton: bool,
     pub affinity: Affinity,
     /// The app's count, plus the processes outside its home.
     pub want: u32,
@@ -92,6 +94,7 @@ impl<'a> Group<'a> {
             app,
             process,
             is_exclusive: instances::is_exclusive(app, process, instances.iter().copied()),
+            is_singleton: false,
             instances,
             affinity: Affinity::Anywhere,
             want: app.want(process),
@@ -197,6 +200,11 @@ impl<'a> Group<'a> {
         }
         let is_moving = self.zones.values().any(|zone| *zone == Zone::Destination);
         self.want += self.warm + if is_moving { self.want } else { 0 };
+    }
+
+    /// Whether an old process is stopped before its successor starts.
+    pub fn stops_first(&self) -> bool {
+        self.is_exclusive || self.is_singleton
     }
 
     /// Whether its processes start at the app's next home before that takes over.

@@ -345,7 +345,7 @@ fn is_settled(group: &Group) -> bool {
         && group.present.values().map(|it| it.current).sum::<u32>() == group.want
         && group.app.targets.values().all(|release| Some(*release) == group.app.current)
         && group.moving.is_none()
-        && !group.is_exclusive
+        && !group.stops_first()
 }
 
 /// Whether a worker consumes the cluster's queues. Jobs from any other source are invisible.
