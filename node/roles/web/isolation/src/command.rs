@@ -5,6 +5,9 @@
 //! shell, which closes pipes and ends a container. So the programs are signaled directly, and
 //! their wrappers only after they have exited. Until then shells are suspended, so that a script
 //! starts nothing new.
+//!
+//! In a pipeline, only the first program is signaled. The others must pass on its last output, and
+//! usually exit at the end of their input.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -12,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::family::send;
+use crate::family::{Family, send};
 use crate::procfs::{self, Stat};
 
 const SHELLS: [&str; 7] = ["sh", "dash", "bash", "ash", "busybox", "ksh", "zsh"];
@@ -27,6 +30,8 @@ const INTERPRETERS: &str = "node nodejs php python python3";
 const MAX_COMMAND_LINE_BYTES: u64 = 4096;
 /// How long a shell's trap may take to forward a signal.
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the next member of a pipeline may run after its input has ended, before it is signaled.
+const END_OF_INPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The processes of a command, without those that its programs have started.
 #[derive(Default, Debug)]
@@ -36,10 +41,16 @@ pub struct CommandTree {
     /// Shells with a trap for the signal.
     traps: Vec<Stat>,
     launchers: Vec<Stat>,
+    /// The members of pipelines after the first, which have not been signaled.
+    readers: Vec<Stat>,
+    /// When the last program was seen to have exited.
+    input_ended: Option<Instant>,
+    /// The arguments of [`Self::read`], for the readers.
+    rules: Option<(Signal, Follow)>,
 }
 
 /// The wrappers whose children are part of the command. Any other counts as a program.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Follow {
     Shells,
     AllButTraps,
@@ -48,11 +59,15 @@ pub(crate) enum Follow {
 
 impl CommandTree {
     pub(crate) fn read(first: u32, all: &[Stat], signal: Signal, follow: Follow) -> Self {
-        let mut tree = Self::default();
+        let mut tree = Self { rules: Some((signal, follow)), ..Self::default() };
         let mut next = Vec::from_iter(all.iter().filter(|it| it.pid == first));
         // The list was read while processes exited and started, so it may have a cycle.
         for _ in all {
             let Some(process) = next.pop() else { break };
+            if follow != Follow::Shells && process.pid != first && reads_from(process, all) {
+                tree.readers.push(*process);
+                continue;
+            }
             let children = Vec::from_iter(all.iter().filter(|it| it.parent == process.pid));
             let wrappers = match is_shell(process.pid) {
                 _ if children.is_empty() => None,
@@ -69,11 +84,11 @@ impl CommandTree {
         tree
     }
 
-    /// Whether it has a launcher other than an init.
-    pub(crate) fn has_launcher(&self) -> bool {
-        self.launchers
-            .iter()
-            .any(|it| !is_in(INITS, command_line(it.pid).split('\0').next().unwrap_or_default()))
+    /// Whether it has a pipeline, or a launcher other than an init.
+    pub(crate) fn has_pipeline_or_launcher(&self) -> bool {
+        let is_init =
+            |it: &Stat| is_in(INITS, command_line(it.pid).split('\0').next().unwrap_or_default());
+        !self.readers.is_empty() || !self.launchers.iter().all(is_init)
     }
 
     pub(crate) fn processes(&self) -> Vec<Stat> {
@@ -103,14 +118,34 @@ impl CommandTree {
     }
 
     fn running_programs(&self) -> impl Iterator<Item = Stat> {
-        self.programs.iter().filter_map(|before| {
-            procfs::stat(before.pid).filter(|it| it.start_time == before.start_time && it.runs())
-        })
+        self.programs.iter().filter_map(still_running)
     }
 
-    /// Whether a program has not exited yet.
-    pub fn runs(&self) -> bool {
-        self.running_programs().next().is_some()
+    /// Returns whether a program or a pipeline has not exited yet. Signals the next members of
+    /// pipelines if they outlive their input, as the server in `yes | server` does. Blocks.
+    pub fn poll(&mut self, family: &Family) -> bool {
+        if self.running_programs().next().is_some() {
+            return true;
+        }
+        let readers = Vec::from_iter(self.readers.iter().filter_map(still_running));
+        let Some((signal, follow)) = self.rules.filter(|_| !readers.is_empty()) else {
+            return false;
+        };
+        if self.input_ended.get_or_insert_with(Instant::now).elapsed() >= END_OF_INPUT_TIMEOUT {
+            let (later, next): (Vec<Stat>, _) =
+                readers.iter().partition(|it| reads_from(it, &readers));
+            (self.readers, self.input_ended) = (later, None);
+            for reader in next {
+                let stage = Self::read(reader.pid, &family.processes(), signal, follow);
+                stage.stop(signal);
+                self.programs.extend(stage.programs);
+                self.shells.extend(stage.shells);
+                self.traps.extend(stage.traps);
+                self.launchers.extend(stage.launchers);
+                self.readers.extend(stage.readers);
+            }
+        }
+        true
     }
 
     /// Stops the wrappers, and those `others` that are not part of the command.
@@ -120,6 +155,19 @@ impl CommandTree {
         send(&[&self.shells[..], &self.launchers, &others].concat(), Signal::TERM);
         send(&self.shells, Signal::CONT);
     }
+}
+
+fn still_running(before: &Stat) -> Option<Stat> {
+    procfs::stat(before.pid).filter(|it| it.start_time == before.start_time && it.runs())
+}
+
+/// Whether a process's standard input is a pipe from the output of one of the `others`.
+fn reads_from(reader: &Stat, others: &[Stat]) -> bool {
+    let target = |pid: u32, fd: u8| fs::read_link(format!("/proc/{pid}/fd/{fd}")).ok();
+    let pipe = target(reader.pid, 0).filter(|it| it.to_string_lossy().starts_with("pipe:"));
+    let writes =
+        |it: &Stat| it.pid != reader.pid && [1, 2].iter().any(|fd| target(it.pid, *fd) == pipe);
+    pipe.is_some() && others.iter().any(writes)
 }
 
 /// Whether a signal is in one of the masks of `/proc/<pid>/status`.

@@ -109,12 +109,12 @@ impl Container {
         }
     }
 
-    /// Like [`Self::stop`], but also reaches a program behind a launcher.
+    /// Like [`Self::stop`], but also reaches a program behind a launcher, and spares its pipeline.
     pub(crate) fn terminate(&self, supervisor: u32, processes: &[Stat]) -> CommandTree {
         if let (Some((init, _)), 1..=64) = (find_init(supervisor, processes), self.stop_signal) {
             let signal = namespaces::signal(self.stop_signal);
             let tree = CommandTree::read(init.pid, processes, signal, Follow::AllButTraps);
-            if tree.has_launcher() {
+            if tree.has_pipeline_or_launcher() {
                 let _ = fs::remove_file(&self.health_file);
                 tree.stop(signal);
                 return tree;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
 use rung_api::soft::InstanceState;
-use rung_isolation::CommandTree;
 use rung_runtime::Context;
 use rustix::process::Signal;
 use tokio::sync::RwLock;
@@ -164,16 +163,21 @@ impl Instance {
         let family = Arc::clone(&running.family);
         // A worker's children may still be running jobs. Those in a container exit with it.
         let stops_children = self.spec.process.is_none() && family.container.is_none();
-        let (command, children) = off_thread(move || {
-            let children = if stops_children { family.processes() } else { Vec::new() };
-            (family.terminate(), children)
+        let signaled = Arc::clone(&family);
+        let (mut command, children) = off_thread(move || {
+            let children = if stops_children { signaled.processes() } else { Vec::new() };
+            (signaled.terminate(), children)
         })
         .await;
-        let command = Arc::new(command);
         self.work = Some(Operation::start(cx, async move {
             let mut pause = KILL_POLL;
-            let runs = |command: Arc<CommandTree>| off_thread(move || command.runs());
-            while runs(Arc::clone(&command)).await {
+            loop {
+                let family = Arc::clone(&family);
+                let (runs, polled) = off_thread(move || (command.poll(&family), command)).await;
+                command = polled;
+                if !runs {
+                    break;
+                }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(MAX_EXIT_POLL);
             }
