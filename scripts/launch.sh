@@ -270,6 +270,9 @@ stop_cluster() {
         while kill -0 "$pid" 2>/dev/null; do
             if [ "$(date +%s)" -ge "$end" ]; then
                 kill -KILL "$pid" 2>/dev/null || true
+            elif [ "$(date +%s)" -ge $((end - 30)) ]; then
+                # Ends the wait for running jobs.
+                kill -INT "$pid" 2>/dev/null || true
             fi
             sleep 0.05
         done

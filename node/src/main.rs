@@ -9,6 +9,7 @@ mod log_writer;
 mod options;
 mod reserve;
 mod restore;
+mod shutdown;
 mod telemetry;
 
 use std::io::IsTerminal;
@@ -34,12 +35,12 @@ use rung_proto::{Code, Failure};
 use rung_runtime::{ChildSpec, Watchdog, WatchdogConfig};
 use rung_storage::Storage;
 use rung_upgrade::Upgrades;
-use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::options::Options;
+use crate::shutdown::StopSignals;
 
 /// The roles that this program knows, in the order in which `ctl status` speaks of them.
 async fn roles(
@@ -177,14 +178,11 @@ async fn serve(
 ) -> Result<(), Failure> {
     rung_launcher::ignore_hangup()
         .map_err(|error| start_failure("cannot install the signal handlers", &error))?;
-    let mut terminate = signal(SignalKind::terminate())
-        .map_err(|error| start_failure("cannot install the signal handlers", &error))?;
-    let mut interrupt = signal(SignalKind::interrupt())
+    let mut signals = StopSignals::install()
         .map_err(|error| start_failure("cannot install the signal handlers", &error))?;
     let (node, storage, upgrades, actors) = tokio::select! {
         started = start(options, process, data, role_log, recovery) => started?,
-        _ = terminate.recv() => return Ok(()),
-        _ = interrupt.recv() => return Ok(()),
+        () = signals.recv() => return Ok(()),
     };
     let roles =
         node.run(storage.tasks().into_iter().chain(telemetry::spec(&node)).chain(actors).collect());
@@ -209,27 +207,20 @@ async fn serve(
     let (name, id) = (host.name(), host.id);
     tracing::info!(node = name, %id, incarnation = %host.incarnation, "serving");
     let mut log_failed = host.wal.failed();
-    let mut is_upgrading = false;
     let ended = tokio::select! {
-        () = upgrades.restart_requested() => {
-            is_upgrading = true;
-            Ok(())
-        }
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        restarts = signals.await_stop(upgrades.restart_requested(), &node, process) => Ok(restarts),
         reason = log_failed.wait_for(Option::is_some) => {
             let why = reason.ok().and_then(|reason| reason.clone()).unwrap_or_default();
             Err(why)
         }
     };
-    if let Err(why) = ended {
+    let is_upgrading = ended.map_err(|why| {
         // What the disk holds is not known any more, so nothing may be promised
         // from it: the process ends, and a start finds out what is there.
-        return Err(Failure::new(Code::DiskFailed, "this node's write-ahead log has failed")
+        Failure::new(Code::DiskFailed, "this node's write-ahead log has failed")
             .because(why)
-            .next("check the disk, then start the node again"));
-    }
-    tracing::info!(node = name, "stopping");
+            .next("check the disk, then start the node again")
+    })?;
     node.announce_shutdown().await;
     if tokio::time::timeout(STOP, stop(&node, roles, &storage, admin)).await.is_err() {
         tracing::warn!("the graceful shutdown timed out; exiting");
@@ -237,8 +228,7 @@ async fn serve(
     tokio::select! {
         biased;
         // A signal during the shutdown takes precedence over the restart.
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        () = signals.recv() => Ok(()),
         () = std::future::ready(()) => match is_upgrading {
             true => {
                 rung_cgroups::Cgroups::close();

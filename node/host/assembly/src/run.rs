@@ -75,6 +75,11 @@ impl Node {
         RoleActors(roles.map(|spec| self.host.supervise(spec)).collect())
     }
 
+    /// Lets the running jobs of apps finish. The node serves as usual meanwhile.
+    pub async fn finish_jobs(&self) {
+        join_all(self.roles.iter().map(|role| role.finish_jobs())).await;
+    }
+
     /// Fails the health checks of external load balancers, and serves until they have noticed.
     pub async fn announce_shutdown(&self) {
         let delay = self.roles.iter().map(|role| role.announce(Tenure::Shutdown)).max();

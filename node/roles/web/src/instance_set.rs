@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use crate::gate::Gate;
 use crate::instance::{self, Goal, InstanceSpec, off_thread};
 use crate::role::Shared;
+use crate::role::jobs::runs_jobs;
 use crate::run;
 
 /// How long an instance may take to kill its processes when the set stops or crashes.
@@ -26,6 +27,8 @@ pub(crate) struct Desired {
     instances: BTreeMap<InstanceId, (Arc<InstanceSpec>, Goal)>,
     /// See [`crate::WebRole::retain`]. `None` until the control state is known.
     retained: Option<BTreeMap<String, Vec<Digest>>>,
+    /// The node is about to stop, and waits for the jobs of its workers.
+    omits_workers: bool,
     /// The node is stopping.
     is_closed: bool,
 }
@@ -38,7 +41,7 @@ impl Desired {
         }
         let mut before = std::mem::take(&mut self.instances);
         let mut changed = false;
-        for spec in specs {
+        for spec in specs.into_iter().filter(|it| !(self.omits_workers && runs_jobs(it))) {
             let (id, goal, known) = (spec.id, spec.goal(), before.remove(&spec.id));
             changed |= known.as_ref().is_none_or(|(_, known)| goal > *known);
             let (spec, known) = known.unwrap_or_else(|| (Arc::new(spec), goal));
@@ -51,6 +54,17 @@ impl Desired {
     pub fn retain(&mut self, apps: BTreeMap<String, Vec<Digest>>) -> bool {
         let before = self.retained.replace(apps);
         before != self.retained
+    }
+
+    /// Lists no workers from now on, and returns those that were listed.
+    pub fn omit_workers(&mut self) -> Vec<Arc<InstanceSpec>> {
+        self.omits_workers = true;
+        let workers = self.instances.extract_if(.., |_, (spec, _)| runs_jobs(spec));
+        workers.map(|(_, (spec, _))| spec).collect()
+    }
+
+    pub fn spec(&self, id: InstanceId) -> Option<&InstanceSpec> {
+        self.instances.get(&id).map(|(spec, _)| &**spec)
     }
 
     /// Lists nothing from now on.

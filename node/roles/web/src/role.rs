@@ -1,5 +1,7 @@
 //! The web role of one node: which instances run, and their doors.
 
+pub(crate) mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;

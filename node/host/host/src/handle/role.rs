@@ -125,6 +125,12 @@ pub trait NodeRole: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// The first phase of a shutdown, in which all roles still serve. It may take minutes, and may
+    /// be canceled.
+    fn finish_jobs(&self) -> BoxFuture<'_, ()> {
+        std::future::ready(()).boxed()
+    }
+
     /// The node is about to stop: finishes what clients wait for, while the others still
     /// hear of it.
     fn drain(&self) -> BoxFuture<'_, ()> {

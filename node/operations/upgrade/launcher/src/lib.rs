@@ -6,10 +6,11 @@
 //! See `docs/design/upgrades.md`.
 //!
 //! Binaries of different versions meet here. The [`Record`], the output of [`PROBE_ARGUMENT`],
-//! the environment variable and the exit code of a restart must therefore stay compatible.
+//! the environment variables and the exit code of a restart must therefore stay compatible.
 
 mod probe;
 mod startup;
+mod stop_timeout;
 mod store;
 mod supervisor;
 #[cfg(test)]

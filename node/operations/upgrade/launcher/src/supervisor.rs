@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::stop_timeout::{EXTEND_SIGNAL, EXTENDS_VARIABLE, extend_unit_timeout};
 use crate::store::{BinaryStore, Record, Trial};
 
 /// Holds the process id of the launcher.
@@ -29,7 +31,7 @@ pub(crate) struct Supervisor {
     pub installed: PathBuf,
     /// The command line, including the program's name.
     pub arguments: Vec<OsString>,
-    /// The time between SIGTERM and SIGKILL.
+    /// The time between SIGTERM, or the node's last extension, and SIGKILL.
     pub stop_timeout: Duration,
     pub retry_delay: Duration,
 }
@@ -145,7 +147,7 @@ impl Supervisor {
         if let Some((name, arguments)) = self.arguments.split_first() {
             command.arg0(name).args(arguments);
         }
-        command.env(LAUNCHER_VARIABLE, std::process::id().to_string());
+        command.env(LAUNCHER_VARIABLE, std::process::id().to_string()).env(EXTENDS_VARIABLE, "1");
         // Killing the process that the operator started must still kill the node.
         let bind = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
         // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
@@ -155,11 +157,7 @@ impl Supervisor {
 
     /// Stops a child, by force if necessary, and returns the exit code for the launcher.
     async fn terminate(&self, child: &mut Child) -> i32 {
-        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // It may have exited already.
-            let _ = kill_process(pid, Signal::TERM);
-        }
-        let Ok(Ok(status)) = timeout(self.stop_timeout, child.wait()).await else {
+        let Ok(status) = self.await_exit(child).await else {
             tracing::warn!("the node did not stop in time and is killed");
             let _ = child.kill().await;
             return 1;
@@ -167,6 +165,25 @@ impl Supervisor {
         let is_clean = status.code() == Some(RESTART_EXIT_CODE)
             || status.signal() == Some(Signal::TERM.as_raw());
         if is_clean { 0 } else { exit_code(status) }
+    }
+
+    /// Sends SIGTERM, and waits for as long as the node extends the timeout.
+    async fn await_exit(&self, child: &mut Child) -> io::Result<ExitStatus> {
+        let mut extensions = signal(SignalKind::from_raw(EXTEND_SIGNAL.as_raw()))?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        // It may have exited already.
+        let send = |signal| {
+            let _ = pid.map(|pid| kill_process(pid, signal));
+        };
+        send(Signal::TERM);
+        loop {
+            tokio::select! {
+                status = timeout(self.stop_timeout, child.wait()) => return status?,
+                _ = extensions.recv() => extend_unit_timeout(),
+                _ = interrupt.recv() => send(Signal::INT),
+            }
+        }
     }
 }
 

@@ -150,6 +150,24 @@ async fn a_stop_during_a_trial_is_passed_on_and_the_next_start_ends_the_trial() 
     assert_eq!(fs::read_dir(node.dir.path().join("upgrade")).unwrap().count(), 1);
 }
 
+#[tokio::test]
+async fn a_stopping_node_is_killed_unless_it_extends_the_timeout() {
+    for (step, code) in [("kill -URG $PPID", 0), (":", 1)] {
+        let node = Node::new();
+        let script = format!(
+            "[ $RUNG_LAUNCHER_EXTENDS ] || exit 9\n\
+             trap 'for n in $(seq 16); do {step}; sleep 0.2; done; exit 0' TERM\n\
+             touch ready; while :; do sleep 0.1; done"
+        );
+        let ready = async {
+            while !node.dir.path().join("ready").exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        assert_eq!(node.launch(&script, ready).await, code, "{step}");
+    }
+}
+
 #[test]
 fn the_upgraded_binary_runs_until_another_one_is_installed() {
     let node = Node::new();

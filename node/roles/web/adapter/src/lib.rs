@@ -183,6 +183,10 @@ impl NodeRole for WebRole {
         metrics::instances(&self.host.soft.mine(), &self.host.control.state(), out);
     }
 
+    fn finish_jobs(&self) -> BoxFuture<'_, ()> {
+        self.web.finish_jobs().boxed()
+    }
+
     fn drain(&self) -> BoxFuture<'_, ()> {
         self.web.stop(STOP).boxed()
     }
