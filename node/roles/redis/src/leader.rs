@@ -39,6 +39,8 @@ pub struct Leader<'a> {
     waiters: Vec<Waiter>,
     /// Whether writes are refused for lack of disk space.
     is_disk_full: bool,
+    /// Whether the last round of the term has started.
+    is_ending: bool,
 }
 
 struct Round {
@@ -54,6 +56,8 @@ struct Changes {
     effects: Vec<u8>,
     header: Header,
     piece: Option<Piece>,
+    /// Whether an aborted request has left writes in the store that `effects` omit.
+    is_aborted: bool,
 }
 
 async fn next_tend(has_work: bool) {
@@ -73,15 +77,25 @@ impl<'a> Leader<'a> {
         });
         let sequence = term.receipts().sequence();
         let (rounds, waiters) = (VecDeque::new(), Vec::new());
-        Self { replica, term, writer, scripts, sequence, rounds, waiters, is_disk_full }
+        Self {
+            replica,
+            term,
+            writer,
+            scripts,
+            sequence,
+            rounds,
+            waiters,
+            is_disk_full,
+            is_ending: false,
+        }
     }
 
-    /// Returns when the shard has another primary or was restored.
+    /// Returns when the shard has another primary or was restored, or the term must end.
     pub async fn run(&mut self) -> Result<(), ReplicaError> {
         let shard = self.replica.shard();
         let (mut state, mut replacements) = (shard.state(), shard.replacements());
         let mut tend = std::pin::pin!(next_tend(true));
-        while state.borrow_and_update().is_primary() {
+        while !self.is_ending && state.borrow_and_update().is_primary() {
             tokio::select! {
                 biased;
                 Ok(()) = replacements.changed() => break,
@@ -149,24 +163,27 @@ impl<'a> Leader<'a> {
         let (term, sequence) = (self.term, self.sequence + 1);
         let is_disk_full = self.replica.shard().keeps_room();
         let was_disk_full = std::mem::replace(&mut self.is_disk_full, is_disk_full);
-        let changes =
-            term.primary.access(|State { store, receipts, scripts, before_write, .. }| {
-                if is_disk_full != was_disk_full {
-                    *before_write = Some(write_check(is_disk_full));
-                }
-                let receipts = std::mem::take(receipts);
-                if is_disk_full && was_disk_full {
-                    // Writes were refused. Expiries and scripts can wait, and messages get no receipts.
-                    return Changes::default();
-                }
-                let scripts = scripts.changes.replace(Vec::new()).unwrap_or_default();
-                let effects = store.take_effects();
-                let header = Header { sequence, receipts, scripts };
-                let piece =
-                    if is_disk_full { None } else { self.piece(store, &header, effects.len()) };
-                Changes { effects, header, piece }
-            });
-        let Changes { effects, header, piece } = changes.ok_or(ReplicaError::Panicked)?;
+        let changes = term.primary.access(|state| {
+            if is_disk_full != was_disk_full {
+                state.before_write = Some(write_check(is_disk_full));
+            }
+            let receipts = std::mem::take(&mut state.receipts);
+            if is_disk_full && was_disk_full {
+                // Writes were refused. Expiries and scripts can wait, and messages get no receipts.
+                return Changes::default();
+            }
+            let scripts = state.scripts.changes.replace(Vec::new()).unwrap_or_default();
+            let mut effects = state.store.take_effects();
+            effects.truncate(state.valid_effects.unwrap_or(usize::MAX));
+            let header = Header { sequence, receipts, scripts };
+            let piece = (!is_disk_full && !state.is_paused)
+                .then(|| self.piece(&mut state.store, &header, effects.len()))
+                .flatten();
+            Changes { effects, header, piece, is_aborted: state.valid_effects.is_some() }
+        });
+        let Changes { effects, header, piece, is_aborted } =
+            changes.ok_or(ReplicaError::Panicked)?;
+        self.is_ending = is_aborted;
         let is_empty =
             effects.is_empty() && header.receipts.is_empty() && header.scripts.is_empty();
         let (mut commit, mut bytes) = (None, 0);
@@ -183,7 +200,14 @@ impl<'a> Leader<'a> {
         } else {
             self.writer.start_confirm();
         }
-        self.rounds.push_back(Round { waiters: std::mem::take(&mut self.waiters), commit, bytes });
+        let mut waiters = Vec::new();
+        if is_aborted {
+            // Output may reveal the discarded writes, so the relays recover it from the receipts.
+            tracing::warn!("a script or transaction was aborted; the keys will be loaded again");
+        } else {
+            waiters = std::mem::take(&mut self.waiters);
+        }
+        self.rounds.push_back(Round { waiters, commit, bytes });
         Ok(())
     }
 
@@ -217,10 +241,11 @@ impl<'a> Leader<'a> {
 
     /// Takes the store from a closed term. It is retained only if the log describes all of it.
     pub fn into_follower(self) -> Option<Follower> {
-        let take = |store: &mut Store| std::mem::replace(store, empty_store(0));
-        let mut store = self.term.primary.access(|state| take(&mut state.store))?;
+        let (mut store, is_aborted) = self.term.primary.access(|state| {
+            (std::mem::replace(&mut state.store, empty_store(0)), state.valid_effects.is_some())
+        })?;
         let reader = self.writer.into_reader()?;
-        if store.effect_bytes() > 0 {
+        if is_aborted || store.effect_bytes() > 0 {
             return None;
         }
         store.follow();

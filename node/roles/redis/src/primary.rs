@@ -112,7 +112,14 @@ impl Primary {
         while is_open {
             let step = {
                 let mut state = session.user.is_some().then(|| self.lock());
-                session.process(&mut client.input, state.as_deref_mut())
+                let is_paused = state.as_ref().is_some_and(|state| state.is_paused);
+                (!is_paused).then(|| session.process(&mut client.input, state.as_deref_mut()))
+            };
+            let Some(step) = step else {
+                // The term ends, and the relay resumes the session in the next one.
+                client.send(session).await?;
+                client.while_open(std::future::pending::<()>()).await;
+                return Ok(());
             };
             match step {
                 Step::Read => is_open = client.receive::<()>(session, None).await?,

@@ -8,4 +8,5 @@ mod commands;
 mod effects;
 mod journal;
 mod replication;
+mod scripts;
 mod sessions;

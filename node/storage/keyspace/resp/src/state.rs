@@ -1,5 +1,6 @@
 //! One key space: its store, channels, scripts and blocked commands. Its owner provides the lock.
 
+mod atomicity;
 pub mod channels;
 mod clients;
 pub mod copies;
@@ -63,6 +64,12 @@ pub struct State {
     pub statistics: Statistics,
     /// A transaction or script has passed the memory check, and is not refused halfway.
     pub is_admitted: bool,
+    pub(crate) request: Option<atomicity::Request>,
+    /// Set once a request was aborted: the length of the effects that precede it. The owner must
+    /// drop the later ones, release no further output, and discard the store.
+    pub valid_effects: Option<usize>,
+    /// The owner runs no further requests, and [`State::tend`] removes no keys.
+    pub is_paused: bool,
 }
 
 struct Watcher {
@@ -89,6 +96,9 @@ impl State {
             events: Events::default(),
             statistics: Statistics::since(now()),
             is_admitted: false,
+            request: None,
+            valid_effects: None,
+            is_paused: false,
         }
     }
 
@@ -101,6 +111,9 @@ impl State {
 
     /// Removes some expired keys. Returns whether more work is due.
     pub fn tend(&mut self) -> bool {
+        if self.is_paused {
+            return false;
+        }
         let has_more = self.store.tend(now());
         self.tell_of_changes();
         self.sample_memory();
@@ -220,7 +233,13 @@ impl State {
             return Err(Refusal::text("ERR key is longer than 16384 bytes"));
         }
         let Some(hook) = &self.before_write else { return Ok(()) };
-        hook(&self.store, spec, args, database)
+        let outcome = hook(&self.store, spec, args, database);
+        if outcome.is_err() {
+            self.abort_request("too many changes are waiting to be committed");
+        } else if let (Some(request), Run::Data(_)) = (&mut self.request, spec.run) {
+            request.has_written = true;
+        }
+        outcome
     }
 
     /// Whether commands that add data are refused.

@@ -125,10 +125,17 @@ impl Session {
             (state.store.effect_bytes(), state.channels.deliveries, state.scripts.flushes)
         };
         let (before, is_muted) = (changes(state), self.replies != Replies::On);
+        let reply_start = self.reply.out.len();
+        state.begin_request();
         let step = self.run(args, Some(state));
+        let abort_reason = state.request.take().and_then(|request| request.abort_reason);
+        if let Some(reason) = abort_reason.filter(|_| !is_muted) {
+            self.reply.out.truncate(reply_start);
+            self.reply.error(&format!("ERR aborted, and no write was committed: {reason}"));
+        }
         // A blocked command gets its receipt when it is served, unless its reply is discarded.
         let is_blocked = matches!(step, Some(Step::Wait(_)));
-        if !is_muted && (is_blocked || changes(state) == before) {
+        if !is_muted && abort_reason.is_none() && (is_blocked || changes(state) == before) {
             return step;
         }
         let checkpoint = self.checkpoint(input).filter(|_| step.is_none());
@@ -141,6 +148,7 @@ impl Session {
             resumable.in_receipts = receipt.end();
             state.keep_receipt(receipt);
         }
-        step
+        // The rest of a pipeline must not run after an abort.
+        step.or(abort_reason.map(|_| Step::Again))
     }
 }

@@ -10,6 +10,8 @@ mod sandbox;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,13 +23,15 @@ use self::flags::Flags;
 use self::sandbox::Sandbox;
 use crate::commands::table::{self, Own, Run, Spec};
 use crate::protocol::{Args, Outcome, OwnArgs, Refusal, Reply, frames, integer, is};
-use crate::state::State;
+use crate::state::{State, now};
 
 /// A message on this channel makes nodes without keys empty their script caches.
 pub const FLUSH_CHANNEL: &[u8] = b"__rung__:script-flush";
 
 /// A script that runs for longer is ended, since everybody else waits for it.
 const LONGEST: Duration = Duration::from_secs(5);
+/// The same for a script that has written to a durable key space, whose abort is expensive.
+const LONGEST_WITH_WRITES: Duration = Duration::from_secs(30);
 /// After so many instructions it is looked at the clock.
 const LOOK: u32 = 10_000;
 /// Scripts that are remembered, and how deeply the tables may nest that they return.
@@ -138,9 +142,31 @@ struct Call<'a> {
     is_read_only: bool,
 }
 
+/// What a running script shares with the hook that stops it.
+#[derive(Default)]
+struct Watchdog {
+    has_written: AtomicBool,
+    /// It was stopped after a write. The script may have caught the error.
+    has_interrupted_writes: AtomicBool,
+}
+
+impl Watchdog {
+    fn check(&self, elapsed: Duration) -> mlua::Result<VmState> {
+        let has_written = self.has_written.load(Ordering::Relaxed);
+        if elapsed < if has_written { LONGEST_WITH_WRITES } else { LONGEST } {
+            return Ok(VmState::Continue);
+        }
+        self.has_interrupted_writes.store(has_written, Ordering::Relaxed);
+        Err(mlua::Error::runtime("ERR the script ran for too long and was aborted"))
+    }
+}
+
 impl State {
     /// EVAL, EVALSHA and their kin: a script with its keys and other words.
     pub fn eval(&mut self, spec: &Spec, args: Args, database: u8, reply: &mut Reply) -> Outcome {
+        if self.valid_effects.is_some() {
+            return Err(Refusal::text("ERR the transaction was aborted"));
+        }
         let by_hash = is(args.at(0), "evalsha") || is(args.at(0), "evalsha_ro");
         let keys = integer(args.at(2)).ok_or(Refusal::NotAnInteger)?;
         let keys = usize::try_from(keys)
@@ -160,7 +186,13 @@ impl State {
         let call = Call { hash, args, keys, database, is_read_only };
         let is_admitted = flags.is_some() || !self.is_out_of_memory();
         let was_admitted = std::mem::replace(&mut self.is_admitted, is_admitted);
-        let result = self.run_script(&sandbox, &function, &call);
+        let watchdog = Arc::new(Watchdog::default());
+        let result = self.run_script(&sandbox, &function, &call, &watchdog);
+        if watchdog.has_interrupted_writes.load(Ordering::Relaxed) {
+            self.abort_request("the script ran for too long");
+        } else if result.as_ref().is_err_and(is_memory_error) {
+            self.abort_request("the script exceeded the memory limit of Lua");
+        }
         self.is_admitted = was_admitted;
         sandbox.lua.remove_hook();
         // Releases the globals of this run. The next run sets its own before it starts.
@@ -193,6 +225,7 @@ impl State {
         sandbox: &Sandbox,
         function: &Function,
         call: &Call,
+        watchdog: &Arc<Watchdog>,
     ) -> mlua::Result<Value> {
         let (lua, globals) = (&sandbox.lua, sandbox.globals()?);
         function.set_environment(globals.clone())?;
@@ -202,16 +235,15 @@ impl State {
         };
         globals.raw_set("KEYS", words(3, call.keys)?)?;
         globals.raw_set("ARGV", words(3 + call.keys, usize::MAX)?)?;
-        let begun = Instant::now();
-        lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK), move |_, _| {
-            if begun.elapsed() < LONGEST {
-                return Ok(VmState::Continue);
-            }
-            Err(mlua::Error::runtime("ERR the script ran for too long and was aborted"))
-        })?;
+        let (begun, hook) = (Instant::now(), Arc::clone(watchdog));
+        let triggers = HookTriggers::new().every_nth_instruction(LOOK);
+        lua.set_hook(triggers, move |_, _| hook.check(begun.elapsed()))?;
+        // An earlier command of its transaction may have written.
+        watchdog.has_written.store(self.has_written(), Ordering::Relaxed);
         let state = RefCell::new(self);
         let run = |lua: &Lua, words: Variadic<Value>, raises: bool| {
             let result = state.borrow_mut().call_from_script(lua, &words, call)?;
+            watchdog.has_written.store(state.borrow().has_written(), Ordering::Relaxed);
             match &result {
                 Value::Table(table) if raises => match table.raw_get::<Option<String>>("err")? {
                     Some(error) => Err(mlua::Error::runtime(error)),
@@ -272,7 +304,8 @@ impl State {
             }
             Run::Own(Own::Publish) => reply.count(self.publish(args.at(1), args.at(2))),
             Run::Own(Own::Spublish) => reply.count(self.publish_sharded(args.at(1), args.at(2))),
-            Run::Own(Own::Time) => reply.time(self.store.now()),
+            // The clock of the keys is stopped during a script, but TIME advances.
+            Run::Own(Own::Time) => reply.time(now().max(self.store.now())),
             Run::Own(_) | Run::Script => {
                 return refused(lua, "ERR This Redis command is not allowed from script");
             }
@@ -368,6 +401,13 @@ fn write(value: &Value, reply: &mut Reply, depth: usize) -> mlua::Result<()> {
         _ => reply.null(),
     }
     Ok(())
+}
+
+fn is_memory_error(error: &mlua::Error) -> bool {
+    match error {
+        mlua::Error::CallbackError { cause, .. } => is_memory_error(cause),
+        error => matches!(error, mlua::Error::MemoryError(_)),
+    }
 }
 
 fn failure(error: &mlua::Error) -> Refusal {

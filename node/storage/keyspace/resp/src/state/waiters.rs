@@ -57,6 +57,9 @@ impl Waiters {
 impl State {
     /// Runs the commands that wait for a key that has changed.
     pub(crate) fn wake_waiters(&mut self, key: &OwnKey) {
+        if self.valid_effects.is_some() {
+            return;
+        }
         let name = Key::new(key.0, &key.1);
         for kind in [Kind::Stream, Kind::List, Kind::SortedSet] {
             let mut from = 0;
@@ -103,8 +106,10 @@ impl State {
         }
         let args = narrow(waiter.spec, waiter.args.args(), key.name);
         let was_admitted = std::mem::replace(&mut self.is_admitted, true);
+        // It is not part of the request that has woken it.
+        let request = self.request.take();
         let outcome = self.execute(waiter.spec, args.args(), waiter.database, reply);
-        self.is_admitted = was_admitted;
+        (self.is_admitted, self.request) = (was_admitted, request);
         match outcome {
             Err(Refusal::Other(text)) if text.starts_with("NOGROUP") => Err(Refusal::text(
                 "NOGROUP the consumer group this client was blocked on no longer exists",
