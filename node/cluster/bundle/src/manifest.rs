@@ -88,6 +88,9 @@ pub struct Manifest {
     /// `[db] login`: the login of its processes. The release command always connects as the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub db_login: Option<String>,
+    /// Whether `[db] login` names the owner, who bypasses policies. `db_login` is then `None`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub db_login_is_owner: bool,
     /// Its cache, if it asks for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
@@ -245,6 +248,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.db_login_is_owner => Self::OWNER_LOGIN_FORMAT,
             _ if self.db_login.is_some() => rung_api::DatabaseRole::FORMAT,
             _ if self.has_static_rules_or_image() => 21,
             _ if self.workers.values().any(|it| it.auto_rollback.is_some()) => 21,
@@ -476,6 +480,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
     let db_login =
         raw.db.as_ref().map_or(Ok(None), |db| db::login_of(reader, db, raw.name.get_ref()))?;
+    let db_login_is_owner = db_login.as_ref() == Some(raw.name.get_ref());
     let db = raw.db.map(|db| {
         db::db_of(&db, db::limits_of(reader, &db)?).map_err(|(offset, message)| at(offset, message))
     });
@@ -497,7 +502,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         services: raw.services.map(|raw| services::links(reader, &raw)).transpose()?,
         ttl_ms: reader.lifetime(&raw.expires)?,
         db: db.transpose()?,
-        db_login,
+        db_login: db_login.filter(|_| !db_login_is_owner),
+        db_login_is_owner,
         cache: raw.cache.map(|raw| cache::cache(text, raw)).transpose()?,
         redis: raw.redis.map(|raw| redis::redis(reader, &raw)).transpose()?,
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,

@@ -94,6 +94,11 @@ pub(super) fn limits_of(reader: Reader<'_>, raw: &RawDb) -> Result<ResourceLimit
     Ok(parsed)
 }
 
+impl super::Manifest {
+    /// The cluster format from which `[db] login` may name the owner, and an import can require it.
+    pub const OWNER_LOGIN_FORMAT: u32 = 22;
+}
+
 pub(super) fn login_of(
     reader: Reader<'_>,
     raw: &RawDb,
@@ -104,7 +109,9 @@ pub(super) fn login_of(
         if engine != Some(Engine::Postgres) {
             return Err("a login needs engine = \"postgres\"".to_owned());
         }
-        DatabaseRole::check_login_name(name, app).map_err(|error| error.to_string())?;
+        if name != app {
+            DatabaseRole::check_login_name(name, app).map_err(|error| error.to_string())?;
+        }
         Ok(name.to_owned())
     })
 }
