@@ -36,6 +36,7 @@ DIFFERENCES = """
     CREATE VIEW guarded (n) WITH (check_option = local) AS SELECT a FROM d;
     CREATE INDEX risky ON d (j);
 """
+REFUSE_SESSIONS = "ALTER DATABASE shop SET local_preload_libraries = missing"
 LARGE_ROW = """
     INSERT INTO documents (id, body, words, url)
     SELECT 1, jsonb_agg(md5(n::text)), array_agg(md5(n::text)), string_agg(md5(n::text), '') FROM generate_series(1, 200) n
@@ -85,6 +86,11 @@ def the_final_backup_returns_to_the_embedded_engine(rung, url, backup):
     truncated.write_bytes(backup.read_bytes()[:5000])
     ctl(rung, "db", "restore", "shop", truncated, "--replace", succeeds=False)
     assert engines(rung) == {"shop": "postgres"}
+    with psycopg.connect(url, autocommit=True) as session:
+        session.execute(REFUSE_SESSIONS)
+        assert "--without-backup" in ctl(rung, "db", "restore", "shop", backup, "--replace", succeeds=False)
+        session.execute("ALTER DATABASE shop RESET ALL")
+    assert engines(rung) == {"shop": "postgres"}
     output = ctl(rung, "db", "restore", "shop", backup, "--replace")
     assert engines(rung) == {"shop": "embedded"}
     assert psql(url, "UPDATE documents SET n = 1 RETURNING id") == "1"
@@ -92,13 +98,16 @@ def the_final_backup_returns_to_the_embedded_engine(rung, url, backup):
     assert "\n2\t" in run("pg_restore", "-at", "documents", "-f-", last)
 
 
-def the_returned_database_is_backed_up_and_moves_again(rung, url, move):
+def the_returned_database_is_backed_up_and_moves_again(rung, url, move, backup):
     rung.ctl("can-lose", "1")
     rung.ctl("backup", "now")
     rung.ctl("backup", "restore", "shop", "--as", "copy")
     rung.ctl(*move)
     for database in (url, rung.ctl("db", "url", "copy").strip()):
         assert psql(database, "SELECT id, n FROM documents") == "1|1"
+    psql(url, REFUSE_SESSIONS)
+    ctl(rung, "db", "restore", "shop", backup, "--replace", "--without-backup")
+    assert engines(rung)["shop"] == "embedded"
 
 
 def main():
@@ -131,7 +140,7 @@ def main():
         the_final_backup_returns_to_the_embedded_engine(rung, url, backup)
         assert_same(before, schema(url))
         if flags:
-            the_returned_database_is_backed_up_and_moves_again(rung, url, move)
+            the_returned_database_is_backed_up_and_moves_again(rung, url, move, backup)
 
 
 if __name__ == "__main__":

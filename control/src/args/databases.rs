@@ -107,6 +107,9 @@ pub enum DbCommand {
         /// Create the roles that a PostgreSQL dump names, to keep their privileges and policies
         #[arg(long, conflicts_with = "archive")]
         keep_roles: bool,
+        /// Skip the last backup of PostgreSQL when returning to the embedded engine
+        #[arg(long, conflicts_with = "archive")]
+        without_backup: bool,
         /// Confirm that the database's current contents will be lost
         #[arg(long, required = true)]
         replace: bool,

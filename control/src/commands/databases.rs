@@ -84,7 +84,16 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::Archive { look: None, setting } => {
             return archives::change(screen, client, setting).await;
         }
-        DbCommand::Restore { database, file, archive, at, keep_roles, replace: _, countdown } => {
+        DbCommand::Restore {
+            database,
+            file,
+            archive,
+            at,
+            keep_roles,
+            without_backup,
+            replace: _,
+            countdown,
+        } => {
             countdown.run(screen, client, Deletion::DatabaseRestore(&database), false).await;
             let load = async |name: &str| match client.is_remote() {
                 true => {
@@ -92,7 +101,14 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                 }
                 false => restore(screen, client, name, file.clone(), archive, at, keep_roles).await,
             };
-            let restoring = move_engine::restore(screen, client, &database, file.as_deref(), load);
+            let restoring = move_engine::restore(
+                screen,
+                client,
+                &database,
+                file.as_deref(),
+                without_backup,
+                load,
+            );
             let report = Box::pin(restoring).await?;
             screen.show(
                 &report,

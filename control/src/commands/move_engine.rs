@@ -152,6 +152,7 @@ pub async fn restore(
     client: &Client,
     database: &str,
     file: Option<&Path>,
+    without_backup: bool,
     load: impl AsyncFnOnce(&str) -> Result<RestoreReport, Trouble>,
 ) -> Result<RestoreReport, Trouble> {
     if !file.is_some_and(|it| archives::starts_with(it, b"SQLite format 3\0")) {
@@ -166,11 +167,14 @@ pub async fn restore(
     let options = ChangeOptions { dry_run: false, if_index: None, patience };
     let switch = async {
         let report = load(&next).await?;
-        // The reason for the return may be that PostgreSQL does not start.
-        screen.note(&match databases::back_up(client, database, None).await {
-            Ok(backup) => format!("the last backup of PostgreSQL is {}", backup.path),
-            Err(failure) => format!("warning: PostgreSQL was not backed up: {}", failure.what),
-        });
+        if !without_backup {
+            let backup = databases::back_up(client, database, None).await.map_err(|failure| {
+                Failure::new(Code::Precondition, format!("{database} stays on PostgreSQL"))
+                    .because(format!("its last backup failed: {}: {}", failure.what, failure.why))
+                    .next("correct the cause, or add --without-backup to lose its current data")
+            })?;
+            screen.note(&format!("the last backup of PostgreSQL is {}", backup.path));
+        }
         let replace = Change::ReplaceDatabase { name: database.to_owned(), by: next.clone() };
         mutation::run(screen, client, replace, &options).await.map(|exit| (report, exit))
     };
