@@ -17,6 +17,7 @@ enum Place {
 struct Cost {
     place: Place,
     overcommits: bool,
+    is_avoided: bool,
     count: u32,
     is_unclaimed: bool,
     share: u64,
@@ -75,6 +76,7 @@ fn cost(group: &Group, hosts: &[Host], index: usize) -> Option<Cost> {
     Some(Cost {
         place,
         overcommits: place == Place::New && !host.fits(host.load.plus(group.demand, 1)),
+        is_avoided: group.avoids(host),
         count,
         is_unclaimed: !is_claimed,
         share: host.share_of(competing.plus(group.demand, 1)),

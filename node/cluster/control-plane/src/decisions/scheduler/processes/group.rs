@@ -68,6 +68,8 @@ pub(crate) struct Group<'a> {
     warm: u32,
     /// The nodes that cannot run its containers.
     unable: BTreeSet<NodeId>,
+    /// The nodes that cannot enforce its sandbox. Empty if none can.
+    exposed: BTreeSet<NodeId>,
 }
 
 impl<'a> Group<'a> {
@@ -109,6 +111,7 @@ impl<'a> Group<'a> {
             zones: BTreeMap::new(),
             warm: 0,
             unable: BTreeSet::new(),
+            exposed: BTreeSet::new(),
         }
     }
 
@@ -126,6 +129,13 @@ impl<'a> Group<'a> {
             let nodes = hosts.iter().map(|host| host.node.id);
             self.unable =
                 nodes.filter(|it| !containers::may_run(manifest, *it, state, view)).collect();
+        }
+        if let Some(manifest) = self.app.target_manifest().filter(|it| it.restricts_callers()) {
+            let nodes = hosts.iter().filter(|it| it.tiers[self.tier].accepts).map(|it| it.node.id);
+            let is_exposed = |it: &NodeId| crate::queries::sandbox::is_exposed(manifest, *it, view);
+            if !nodes.clone().all(|it| is_exposed(&it)) {
+                self.exposed = nodes.filter(is_exposed).collect();
+            }
         }
         self.affinity = affinity.if_up(view);
         for record in &self.instances {
@@ -271,6 +281,11 @@ impl<'a> Group<'a> {
         };
         let accepts = host.tiers[self.tier].accepts && !self.unable.contains(&host.node.id);
         self.affinity.allows(host.node.id, accepts) && !host.platform.is_some_and(lacks_build)
+    }
+
+    /// Whether another node would isolate the process better. An operator's pin overrides that.
+    pub(super) fn avoids(&self, host: &Host) -> bool {
+        self.exposed.contains(&host.node.id) && !host.is_pinned_with(self.tier, 0)
     }
 
     pub(super) fn may_start_on(&self, hosts: &[Host], host: usize) -> bool {

@@ -240,7 +240,8 @@ impl<'l, 'a> Search<'l, 'a> {
     fn target(&self, group: &Group, dc: usize) -> Option<(usize, bool)> {
         let hosts = &self.layout.hosts;
         let eligible = self.targets[dc][group.tier].iter();
-        let eligible = eligible.filter(|it| group.may_start_on(hosts, **it));
+        let eligible =
+            eligible.filter(|it| group.may_start_on(hosts, **it) && !group.avoids(&hosts[**it]));
         let mut best = None;
         for &index in eligible.take(group.on.len() + MAX_TARGETS) {
             let (host, count) = (&hosts[index], group.count(index));

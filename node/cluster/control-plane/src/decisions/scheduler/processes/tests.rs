@@ -338,3 +338,17 @@ fn five_hundred_nodes_are_filled_and_rebalanced_evenly() {
     let moves = planned_moves(&state, &view).len();
     assert!((1_200..1_400).contains(&moves), "{moves} moves give 200 nodes six processes each");
 }
+
+#[test]
+fn an_isolated_app_prefers_nodes_that_enforce_it_but_runs_without_them() {
+    let mut world = World::new(&["a", "a", "a"], 3);
+    world.view.soft.get_mut(&NodeId(1)).unwrap().sandbox_error = Some("no BPF".to_owned());
+    world.add(2, &format!("sandbox = true\n{WEB}instances = 3"));
+    world.run(1800);
+    assert_eq!(world.counts()[0], 0);
+    for node in [2, 3] {
+        world.apply(Command::SetDraining { node: NodeId(node), on: true });
+    }
+    world.run(300);
+    assert_eq!(world.counts(), [6, 0, 0]);
+}
