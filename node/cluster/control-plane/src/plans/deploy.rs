@@ -2,6 +2,7 @@
 
 use rung_api::ReleaseSource;
 use rung_bundle::Manifest;
+use rung_bundle::manifest::Bucket;
 use rung_bundle::manifest::project::Declared;
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
@@ -27,6 +28,10 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     crate::queries::services::resolve_links(&mut release.manifest, state)?;
     crate::queries::containers::settle(&mut release.manifest, state, view);
     super::projects::locate_volumes(&mut release.manifest, state);
+    let bucket = release.manifest.bucket.as_mut().filter(|it| it.external.is_none());
+    if let Some(bucket) = bucket.filter(|_| state.format >= Bucket::ACL_FORMAT) {
+        bucket.honor_private_acl.get_or_insert(true);
+    }
     adoption::request(&mut release.manifest, adopt, &executions, state);
     let warnings = super::guard::check(&release.manifest, &executions, &guard, state, view)?;
     if let Some(project) = &mut release.manifest.project {
