@@ -129,7 +129,7 @@ def cdn_file(body: bytes) -> bytes:
     metadata += struct.pack("<Q", 200) + string(b"OK") + string(lines) + struct.pack("<4Q", 0, 60, 0, 3600)
     metadata += struct.pack("<Q", 1) + string(b"accept") + struct.pack("<Q", 1) + string(b"*/*")
     metadata += struct.pack("<Q", 1)
-    return body + metadata + struct.pack("<II", len(metadata), 0) + b"rungcdn1"
+    return body + metadata + struct.pack("<II", len(metadata), 0) + b"rungcdn2"
 
 
 def cdn_messages() -> Iterator[bytes]:

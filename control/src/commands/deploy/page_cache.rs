@@ -1,4 +1,4 @@
-//! Warns when `[cdn]` meets a framework whose `s-maxage` assumes a CDN that runs its middleware.
+//! Warns when `[cdn]` meets a framework whose `s-maxage` assumes a CDN that it can purge.
 
 use std::path::PathBuf;
 
@@ -15,9 +15,9 @@ const FRAMEWORKS: [(&str, &str, &str); 2] =
 pub fn warn(screen: &Screen, manifest: &Manifest, folders: &[PathBuf]) {
     if let Some(name) = framework(manifest, folders) {
         screen.note(&format!(
-            "warning: {name} sends s-maxage with cached pages, so [cdn] serves them to all visitors, \
-             even if middleware guards them or the app has revalidated them\n  \
-             fix: remove [cdn], or send `Cache-Control: private` with those pages"
+            "warning: {name} sends s-maxage with cached pages, so [cdn] keeps serving them after \
+             the app has revalidated them\n  \
+             fix: run `ctl cdn purge` after such a change, or remove [cdn]"
         ));
     }
 }

@@ -12,15 +12,16 @@ use crate::disk::{Disk, DiskConfig, PurgePosition};
 use crate::fields::Field;
 use crate::fill::Fill;
 use crate::object::Answer;
+use crate::probes::Probes;
 use crate::purge::names;
 use crate::statistics::{Asset, Counts, Totals, add};
 use crate::storable::Policy;
 use crate::store::Store;
 use crate::turns::{Turn, Turns};
 
-/// Follows the scheme in the keys of [`Policy::Anonymous`]. Such a request therefore never finds
-/// a response that the full policy stored, which includes all files from before version 0.8.
-const ANONYMOUS_MARK: u8 = b'a';
+/// Follows the scheme in the keys of [`Policy::Assets`]. Such a request therefore never finds
+/// a response that the full policy stored.
+const ASSETS_MARK: u8 = b'a';
 
 #[derive(Clone, Copy, Debug)]
 pub struct CacheConfig {
@@ -50,6 +51,8 @@ pub enum Look {
     /// The answer is stale but may be served. Revalidate it in the background, with a `GET` that
     /// has none of the client's credentials, conditions or range.
     AnswerAndFetch(Answer, Fill),
+    /// Send such an anonymous `GET` in the background, and look again.
+    Probe(Fill),
     /// Another request is fetching the response, or its file is being opened. Wait, and look
     /// again.
     Wait(Turn),
@@ -62,6 +65,7 @@ pub struct Cache {
     pub(crate) store: Store,
     pub(crate) totals: Totals,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) probes: Probes,
     /// Bytes of bodies that are on their way in, and how many there may be.
     filling: AtomicU64,
     may_fill: u64,
@@ -75,6 +79,7 @@ impl Cache {
             store: Store::new(config.memory),
             totals: Totals::default(),
             turns: Arc::default(),
+            probes: Probes::new(),
             filling: AtomicU64::new(0),
             may_fill: config.memory / 4,
             index_memory: config.memory / 2,
@@ -117,7 +122,7 @@ impl Cache {
     /// Removes the responses of apps that are gone, or now have another policy. Returns the number
     /// of URLs.
     pub fn retain_apps(&self, policy_of: impl Fn(&str) -> Option<Policy>) -> u64 {
-        self.totals.declined().retain(|app, _| policy_of(app) == Some(Policy::Anonymous));
+        self.totals.declined().retain(|app, _| policy_of(app) == Some(Policy::Assets));
         self.store.purge(|key, _| {
             let (app, policy) = owner(key);
             policy_of(app) != Some(policy)
@@ -192,7 +197,7 @@ pub(crate) fn key(request: &Request<'_>) -> Vec<u8> {
     let mut key = Vec::with_capacity(length);
     key.extend_from_slice(request.app.as_bytes());
     key.extend_from_slice(if request.https { b"\0s" } else { b"\0p" });
-    key.extend((request.policy == Policy::Anonymous).then_some(ANONYMOUS_MARK));
+    key.extend((request.policy == Policy::Assets).then_some(ASSETS_MARK));
     key.push(0);
     key.extend(request.host.iter().map(u8::to_ascii_lowercase));
     key.push(0);
@@ -205,7 +210,7 @@ pub(crate) fn owner(key: &[u8]) -> (&str, Policy) {
     let mut parts = key.split(|byte| *byte == 0);
     let app = parts.next().and_then(|app| std::str::from_utf8(app).ok()).unwrap_or_default();
     match parts.next() {
-        Some([_, ANONYMOUS_MARK]) => (app, Policy::Anonymous),
+        Some([_, ASSETS_MARK]) => (app, Policy::Assets),
         _ => (app, Policy::Full),
     }
 }

@@ -13,6 +13,7 @@ pub struct Directives {
     pub no_cache: bool,
     pub private: bool,
     pub public: bool,
+    pub immutable: bool,
     /// `must-revalidate` or `proxy-revalidate`.
     pub must_revalidate: bool,
     pub must_understand: bool,
@@ -72,6 +73,7 @@ impl Directives {
             b"no-cache" => self.no_cache = true,
             b"private" => self.private = true,
             b"public" => self.public = true,
+            b"immutable" => self.immutable = true,
             b"must-revalidate" | b"proxy-revalidate" => self.must_revalidate = true,
             b"must-understand" => self.must_understand = true,
             b"max-age" => first(&mut self.max_age),

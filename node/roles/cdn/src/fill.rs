@@ -11,6 +11,7 @@ use crate::freshness::{Freshness, Use};
 use crate::incoming::Incoming;
 use crate::live::{LiveBody, Mode};
 use crate::object::{Answer, Content, Judged, Object, Opened, Outcome};
+use crate::probes::REFUSED_MS;
 use crate::storable::{Policy, is_personal, is_specific_to_request, storable};
 use crate::turns::Mine;
 use crate::vary::Variant;
@@ -66,6 +67,8 @@ pub struct Fill {
     pub(crate) head_only: bool,
     /// The client's range and conditions, which a [`Rewrite`] may hide from the app.
     pub(crate) selectors: Vec<(&'static str, Vec<u8>)>,
+    /// For a probe, the status that clients with credentials got.
+    pub(crate) probes_for: Option<u16>,
     pub(crate) incoming: Option<Incoming>,
 }
 
@@ -110,6 +113,13 @@ impl Fill {
             }
             return Verdict::Forward;
         }
+        // A stored response lifts this again. After a purge, none can be stored.
+        if self.probes_for.is_some()
+            && response.status < 500
+            && self.cache.store.epoch() == self.epoch
+        {
+            self.cache.probes.postpone(&self.key, now_ms + REFUSED_MS);
+        }
         let stored = match response.status {
             304 if self.rewrite().is_some() => self.revalidated(request, response, now_ms),
             500.. => self.fail(now_ms),
@@ -128,7 +138,9 @@ impl Fill {
             return Verdict::Forward;
         }
         let judged = self.judge(request, response.status, response.fields, now_ms);
-        let answer = match judged {
+        // A redirect to the login page must not replace the page that members get.
+        let answer = match judged.filter(|_| self.probes_for.is_none_or(|it| it == response.status))
+        {
             Some(judged) => self.store(request, response, judged, now_ms),
             None => {
                 // An error says nothing about the URL.
@@ -159,17 +171,28 @@ impl Fill {
         now_ms: u64,
     ) -> Option<Judged> {
         let (app, policy) = owner(&self.key);
-        let under = |policy| storable(policy, request, status, fields, now_ms).ok();
-        // The full policy permits whatever the other does.
-        let permitted = under(Policy::Full)?;
+        let under =
+            |policy, request: &[Field<'_>]| storable(policy, request, status, fields, now_ms).ok();
+        // No request or policy permits more than these.
+        under(Policy::Full, &[])?;
         let variant = Variant::of(request, fields)?;
-        let permitted = if policy == Policy::Full { Some(permitted) } else { under(policy) };
-        let Some((lifetime, shared)) = permitted else {
-            *self.cache.totals.declined().entry(app.to_owned()).or_default() += 1;
+        let Some((lifetime, shared)) = under(policy, request) else {
+            if under(policy, &[]).is_some_and(|(_, shared)| shared) {
+                self.cache.probes.suggest(&self.key, if status == 206 { 200 } else { status });
+            } else if under(Policy::Full, request).is_some() {
+                *self.cache.totals.declined().entry(app.to_owned()).or_default() += 1;
+            }
             return None;
         };
         let freshness = Freshness::of(lifetime, fields, self.asked_ms, now_ms);
         Some(Judged { variant, shared, freshness })
+    }
+
+    /// Clients with credentials need no further probe once they can use the stored `object`.
+    fn end_probing(&self, object: &Object, now_ms: u64) {
+        if object.shared && object.freshness().good_for(now_ms) == Use::Fresh {
+            self.cache.probes.forget(&self.key);
+        }
     }
 
     fn selectors(&self) -> Vec<Field<'_>> {
@@ -257,6 +280,7 @@ impl Fill {
         let judged = judged.unwrap_or_else(Judged::unstored);
         let object = Arc::new(stale.object.refreshed(&fields, judged, now_ms));
         if is_storable {
+            self.end_probing(&object, now_ms);
             self.cache.store.refresh(&self.key, Arc::clone(&object), self.epoch);
         } else {
             self.refuse(request);
@@ -277,8 +301,9 @@ impl Fill {
     }
 
     /// The body is complete: it is stored.
-    pub fn end(self, now_ms: u64) {
-        if let Some(incoming) = self.incoming {
+    pub fn end(mut self, now_ms: u64) {
+        if let Some(incoming) = self.incoming.take() {
+            self.end_probing(&incoming.object, now_ms);
             incoming.finish(now_ms);
         }
     }

@@ -16,7 +16,7 @@ const MAX_MEMORY_BODY: u64 = 4 << 20;
 pub(crate) struct Incoming {
     cache: Arc<Cache>,
     key: Box<[u8]>,
-    object: Arc<Object>,
+    pub object: Arc<Object>,
     live: Arc<LiveBody>,
     /// The mode that was chosen here. The disk writer may switch the body to relaying.
     mode: Mode,

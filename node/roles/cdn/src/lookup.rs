@@ -12,6 +12,7 @@ use crate::fill::{Fill, Purpose, selectors};
 use crate::freshness::Use;
 use crate::live::READ_AHEAD;
 use crate::object::{Answer, Object, Opened, Outcome, Selection};
+use crate::probes::RETRY_MS;
 use crate::statistics::add;
 use crate::storable::is_personal;
 use crate::store::Page;
@@ -97,10 +98,11 @@ impl Lookup<'_> {
         };
         let look = match stored {
             Some(object) => self.use_stored(object),
-            None => self.use_parts(in_memory).unwrap_or_else(|| self.miss(page.as_ref())),
+            None => (self.probe(None).or_else(|| self.use_parts(in_memory)))
+                .unwrap_or_else(|| self.miss(page.as_ref())),
         };
         // The request that had the turn may have started its fill since the search began.
-        if matches!(&look, Look::Record(fill) if fill.turn.is_some())
+        if matches!(&look, Look::Record(fill) | Look::Probe(fill) if fill.turn.is_some())
             && self.has_appeared(is_joinable)
         {
             return Look::Wait(Turn::ready());
@@ -154,6 +156,21 @@ impl Lookup<'_> {
         self.fetch(Purpose::Miss)
     }
 
+    /// For a request with credentials, fetches the URL anonymously if that is likely to yield a
+    /// response for everyone: the `stale` one was such a response, or an earlier client got one.
+    fn probe(&self, stale: Option<&Opened>) -> Option<Look> {
+        if self.head_only || !is_personal(self.request.fields) {
+            return None;
+        }
+        let probe = self.cache.probes.get(self.key);
+        let status = stale.map(|it| it.object.status()).or(probe.status)?;
+        let mine =
+            (probe.due_ms <= self.now_ms).then(|| self.cache.turns.take(self.key).ok())??;
+        self.cache.probes.postpone(self.key, self.now_ms + RETRY_MS);
+        let fill = self.fill(stale.cloned().map_or(Purpose::Miss, Purpose::Revalidate), Some(mine));
+        Some(Look::Probe(Fill { probes_for: Some(status), selectors: Vec::new(), ..fill }))
+    }
+
     /// Sends the request to the app, unless another request for the URL is waiting for it.
     fn fetch(&self, purpose: Purpose) -> Look {
         match self.cache.turns.take(self.key) {
@@ -182,7 +199,10 @@ impl Lookup<'_> {
         match good_for {
             Use::Fresh | Use::WhileFetching => {}
             Use::OnErrors if failed_ms > 0 => {}
-            Use::OnErrors | Use::Never => return self.fetch(Purpose::Revalidate(opened)),
+            Use::OnErrors | Use::Never => {
+                let probe = self.probe(Some(&opened));
+                return probe.unwrap_or_else(|| self.fetch(Purpose::Revalidate(opened)));
+            }
         }
         let Some(answer) = self.hit(&opened.object, opened.file.as_ref(), selection) else {
             return self.pass();
@@ -257,6 +277,7 @@ impl Lookup<'_> {
             asked_ms: self.now_ms,
             head_only: self.head_only,
             selectors: selectors(self.request.fields),
+            probes_for: None,
             incoming: None,
         }
     }

@@ -265,6 +265,7 @@ impl Object {
 }
 
 /// A stored response that is ready to be served.
+#[derive(Clone)]
 pub struct Opened {
     pub object: Arc<Object>,
     /// Set if its content is on disk.

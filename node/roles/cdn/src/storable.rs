@@ -2,24 +2,37 @@
 
 use crate::date::date_ms;
 use crate::directives::Directives;
-use crate::fields::{Field, has, only};
+use crate::fields::{Field, has, only, values};
 
 /// How long a response without a word about it covers for an app that does not answer.
 const ERRORS_S: u64 = 3600;
+/// The endings of request headers that identify a client, such as `X-Api-Key` and `Private-Token`.
+const CREDENTIALS: [&str; 10] = [
+    "cookie",
+    "authorization",
+    "key",
+    "token",
+    "secret",
+    "password",
+    "auth",
+    "jwt",
+    "assertion",
+    "session",
+];
 
 /// Which responses of an app may be stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Policy {
-    /// For apps with `[cdn]`: whatever the response permits.
+    /// For apps with `[cdn]`, whose caching headers are meant for a shared cache.
     Full,
-    /// For other apps, whose frameworks may send `public` or `s-maxage` from behind a login:
-    /// only responses to requests without credentials, and `s-maxage` needs `public`.
-    Anonymous,
+    /// For other apps, whose headers are meant for browsers: only `public, immutable` responses
+    /// other than HTML, and only to requests without credentials.
+    Assets,
 }
 
 impl Policy {
     pub fn of(has_cdn: bool) -> Self {
-        if has_cdn { Self::Full } else { Self::Anonymous }
+        if has_cdn { Self::Full } else { Self::Assets }
     }
 
     /// Whether any response to this request could be stored.
@@ -47,9 +60,21 @@ pub enum Refusal {
     Passing,
 }
 
-/// Whether a request tells who sends it.
+/// Whether a request header identifies the client.
+pub fn is_credential(name: &[u8]) -> bool {
+    CREDENTIALS.iter().any(|ending| {
+        name[name.len().saturating_sub(ending.len())..].eq_ignore_ascii_case(ending.as_bytes())
+    })
+}
+
+/// Whether a request has credentials.
 pub fn is_personal(request: &[Field<'_>]) -> bool {
-    has(request, "cookie") || has(request, "authorization")
+    request.iter().any(|field| is_credential(field.0))
+}
+
+fn is_html(response: &[Field<'_>]) -> bool {
+    values(response, "content-type")
+        .any(|value| value.windows(4).any(|word| word.eq_ignore_ascii_case(b"html")))
 }
 
 /// What may be kept, for how long, and whether those who tell who they are get it too.
@@ -69,18 +94,18 @@ pub fn storable(
     if directives.no_store || directives.no_cache || is_unknown || is_specific_to_request(status) {
         return Err(Refusal::Passing);
     }
-    // Said for shared caches, so meant for everybody.
-    let shared = directives.public || (policy == Policy::Full && directives.s_maxage.is_some());
-    if is_personal(request) && !shared {
+    if policy == Policy::Assets
+        && (!directives.public || !directives.immutable || is_html(response))
+    {
+        return Err(Refusal::Passing);
+    }
+    let shared = directives.public || directives.s_maxage.is_some();
+    // Frameworks send `public` and `s-maxage` from behind a login too.
+    if is_personal(request) && !(shared && (directives.immutable || targeted)) {
         return Err(Refusal::Personal);
     }
     let expires = || if targeted { None } else { until_expiry(response, now_ms) };
-    let browser_s = directives.max_age.or_else(expires);
-    let fresh_s = match directives.s_maxage {
-        // It grants nothing here, but `s-maxage=0` must still keep a response out.
-        Some(limit_s) if !shared => browser_s.map(|it| it.min(limit_s)),
-        s_maxage => s_maxage.or(browser_s),
-    };
+    let fresh_s = directives.s_maxage.or(directives.max_age).or_else(expires);
     let Some(fresh_s) = fresh_s else { return Err(Refusal::Passing) };
     let lifetime = match directives {
         Directives { must_revalidate: true, .. } => {
@@ -152,15 +177,21 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_somebody_is_shared_only_where_it_says_so() {
-        let for_all = ["public, max-age=60", "s-maxage=60"];
-        for who in [(&b"Cookie"[..], &b"session=1"[..]), (b"Authorization", b"Basic eDp5")] {
-            let plain: Field<'_> = (b"cache-control", b"max-age=60");
-            assert_eq!(judge(&[who], &[plain]), Err(Refusal::Personal));
-            for said in for_all {
-                let (_, shared) = judge(&[who], &[(b"cache-control", said.as_bytes())]).unwrap();
-                assert!(shared, "{said}");
+    fn a_response_to_credentials_is_stored_only_if_immutable_or_addressed_to_the_cdn() {
+        for name in ["Cookie", "Authorization", "X-API-Key", "apikey", "X-Auth-Token"] {
+            let is_stored = |field: &str, value: &str| {
+                judge(&[(name.as_bytes(), b"1")], &[(field.as_bytes(), value.as_bytes())]).is_ok()
+            };
+            for value in ["public, max-age=60", "s-maxage=60"] {
+                assert!(!is_stored("cache-control", value), "{name}: {value}");
+                assert!(is_stored("cache-control", &format!("{value}, immutable")));
+                assert!(is_stored("cdn-cache-control", value), "{name}: {value}");
             }
+            assert!(!is_stored("cache-control", "max-age=60, immutable"));
+            assert!(!is_stored("cdn-cache-control", "max-age=60"));
+        }
+        for name in ["Accept", "User-Agent", "Referer", "Sec-Fetch-User", "Keep-Alive", "TE"] {
+            assert!(!is_credential(name.as_bytes()), "{name}");
         }
         assert!(!says("max-age=60").unwrap().1, "those with cookies get their own");
     }

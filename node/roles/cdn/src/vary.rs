@@ -2,6 +2,7 @@
 
 use crate::encoding::{Decoder, Encoder};
 use crate::fields::{Field, elements, has};
+use crate::storable::is_credential;
 
 /// A response that depends on more than this is not kept.
 const MAX_NAMES: usize = 8;
@@ -26,7 +27,7 @@ impl Variant {
         for name in elements(response, "vary") {
             let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
             // Everybody's cookies are their own.
-            let personal = ["cookie", "authorization"].contains(&&*name) && has(request, &name);
+            let personal = is_credential(name.as_bytes()) && has(request, &name);
             if name == "*" || personal || differs_at_the_app(request, &name) {
                 return None;
             }

@@ -58,6 +58,7 @@ impl rung_lb::Cache for Edge {
             Look::AnswerAndFetch(answer, fill) => {
                 Looked::AnswerAndFetch(response(answer), Box::new(Recording(fill)))
             }
+            Look::Probe(fill) => Looked::Probe(Box::new(Recording(fill))),
             Look::Wait(turn) => Looked::Wait(Box::pin(turn.over())),
             Look::Record(fill) => Looked::Record(Box::new(Recording(fill))),
         }
@@ -90,6 +91,10 @@ struct Recording(Fill);
 impl Recorder for Recording {
     fn rewrite(&self) -> Option<Rewrite> {
         self.0.rewrite().map(|rung_cdn::Rewrite { remove, add }| Rewrite { remove, add })
+    }
+
+    fn is_credential(&self, name: &[u8]) -> bool {
+        rung_cdn::is_credential(name)
     }
 
     fn head(&mut self, request: &RequestHead, head: &ResponseHead) -> Recorded {

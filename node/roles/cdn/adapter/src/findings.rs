@@ -8,8 +8,8 @@ use crate::{CdnRole, stored};
 /// The first cluster format in which apps without `[cdn]` have a stricter policy on every node.
 pub const FORMAT: u32 = 21;
 
-const REMEDY: &str = "add [cdn] only if the app marks everything behind a login `private`, which \
-                      Next.js and express.static do not; otherwise no change is needed";
+const REMEDY: &str = "add [cdn] if the app marks its guarded responses `private`; otherwise no \
+                      change is needed";
 
 pub async fn gather(role: &CdnRole) -> Vec<Finding> {
     let state = role.host.control.state();
@@ -20,23 +20,17 @@ pub async fn gather(role: &CdnRole) -> Vec<Finding> {
     state.apps.values().filter_map(|app| lost_hits(app, &nodes)).collect()
 }
 
-/// A warning for a release that had these hits before an upgrade, and a note for later ones.
 fn lost_hits(app: &AppRecord, nodes: &[CdnNode]) -> Option<Finding> {
-    let release = app.releases.get(&app.current?).filter(|it| it.manifest.cdn.is_none())?;
+    app.releases.get(&app.current?).filter(|it| it.manifest.cdn.is_none())?;
     // The further routes of a Compose project are named `APP/SERVICE:PORT`.
     let routes = nodes.iter().flat_map(|node| &node.declined);
     let own = routes.filter(|(route, _)| route.split('/').next() == Some(app.name.as_str()));
     let count = own.map(|(_, count)| *count).reduce(u64::saturating_add)?;
-    let (severity, history) = match release.format {
-        Some(FORMAT..) => (Severity::Ok, ""),
-        _ => (Severity::Warning, "; Rung cached those before version 0.8"),
-    };
     let message = format!(
-        "{} has no [cdn], so the cache skipped {count} of its responses for a request's Cookie or \
-         Authorization, or for s-maxage without public{history}",
+        "{} has no [cdn], so only its immutable assets are cached; {count} other responses were not",
         app.name
     );
-    Some(rung_host::finding(severity, "cdn", message, REMEDY).of_app(&app.name))
+    Some(rung_host::finding(Severity::Ok, "cdn", message, REMEDY).of_app(&app.name))
 }
 
 #[cfg(test)]
@@ -47,25 +41,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_release_from_before_the_upgrade_gets_a_warning() {
+    fn only_an_app_without_the_cdn_gets_a_note() {
         let nodes = ["a", "a/api:80", "ab"].map(|route| CdnNode {
             declined: [(route.to_owned(), 2)].into(),
             ..CdnNode::default()
         });
-        let finding = |name: &str, section: &str, format| {
+        let finding = |name: &str, section: &str| {
             let text = format!("name = 'a'\ndomain = 'a.test'\nweb.command = 'x'\n{section}");
             let manifest = rung_bundle::parse_manifest(&text).unwrap();
             let release = ReleaseRecord::new(Digest([1; 32]), 1, manifest, 1);
-            let (name, releases) = (name.into(), [(1, ReleaseRecord { format, ..release })].into());
+            let (name, releases) = (name.into(), [(1, release)].into());
             lost_hits(
                 &AppRecord { name, releases, current: Some(1), ..AppRecord::default() },
                 &nodes,
             )
         };
-        let severities =
-            [None, Some(20), Some(21)].map(|it| finding("a", "", it).unwrap().severity);
-        assert_eq!(severities, [Severity::Warning, Severity::Warning, Severity::Ok]);
-        assert!(finding("a", "", None).unwrap().message.contains("skipped 4 of"));
-        assert_eq!([finding("a", "[cdn]", None), finding("b", "", None)], [None, None]);
+        let note = finding("a", "").unwrap();
+        assert!(note.severity == Severity::Ok && note.message.contains("; 4 other responses"));
+        assert_eq!([finding("a", "[cdn]"), finding("b", "")], [None, None]);
     }
 }

@@ -7,8 +7,9 @@ use crate::body::Body;
 use crate::fill::{Response, Verdict};
 use crate::storable::is_personal;
 
-mod anonymous;
+mod assets;
 mod fills;
+mod probes;
 
 pub(crate) const NOW: u64 = 1_800_000_000_000;
 pub(crate) const FOR_ALL: Field<'static> = (b"cache-control", b"public, max-age=60");
@@ -37,7 +38,8 @@ pub(crate) fn ok<'a>(fields: &'a [Field<'a>]) -> Response<'a> {
 
 /// Gives the response to whoever wants to record one, as an app would.
 fn respond(look: Look, request: &[Field<'_>], response: &Response<'_>, body: &[u8], now: u64) {
-    let (Look::Record(mut fill) | Look::AnswerAndFetch(_, mut fill)) = look else {
+    let (Look::Record(mut fill) | Look::AnswerAndFetch(_, mut fill) | Look::Probe(mut fill)) = look
+    else {
         panic!("nobody asks the app")
     };
     if matches!(fill.head(request, response, now), Verdict::Consume(_)) && fill.data(body) {
@@ -102,6 +104,8 @@ fn nothing_that_was_made_for_somebody_is_given_to_anybody() {
     for (request, response) in [
         (&[ALICE][..], &[FOR_NOBODY_KNOWN][..]),
         (&[basic], &[FOR_NOBODY_KNOWN]),
+        (&[ALICE], &[FOR_ALL]),
+        (&[(b"x-api-key", b"alice")], &[FOR_NOBODY_KNOWN]),
         (&[ALICE], &[FOR_ALL, vary]),
         (&[], &[FOR_ALL, session]),
         (&[], &[private]),
@@ -121,7 +125,7 @@ fn nothing_that_was_made_for_somebody_is_given_to_anybody() {
 fn who_tells_who_he_is_gets_only_what_is_said_to_be_for_everybody() {
     let cache = cache();
     fetch(&cache, "/home", &[], &[FOR_NOBODY_KNOWN], "log in!");
-    fetch(&cache, "/logo", &[ALICE], &[FOR_ALL], "logo");
+    fetch(&cache, "/logo", &[], &[FOR_ALL], "logo");
     assert_eq!(body(&cache, "/home", &[]).as_deref(), Some("log in!"));
     assert_eq!(body(&cache, "/home", &[ALICE]), None);
     fetch(&cache, "/home", &[ALICE], &[FOR_NOBODY_KNOWN], "hello alice");
@@ -400,6 +404,6 @@ proptest! {
         prop_assert!(!response.iter().any(|(name, _)| *name == b"Set-Cookie"));
         prop_assert!(!response.contains(&(b"vary", b"*")));
         let for_all = says("public") || says("s-maxage");
-        prop_assert!(for_all || (anonymous(&first) && anonymous(&second)));
+        prop_assert!(anonymous(&first) && (for_all || anonymous(&second)));
     }
 }

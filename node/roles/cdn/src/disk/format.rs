@@ -19,8 +19,8 @@ use crate::object::{Content, Object};
 
 /// Bytes of the body that one checksum covers.
 pub const BLOCK: u64 = 256 * 1024;
-/// Changes with the format. Files of another format are deleted.
-const MAGIC: &[u8; 8] = b"rungcdn1";
+/// Changes with the format, and with the rules for what may be stored. Other files are deleted.
+const MAGIC: &[u8; 8] = b"rungcdn2";
 const FOOTER: u64 = 16;
 /// Enough for the checksums of a body of 2 TiB.
 const MAX_METADATA: u64 = 64 << 20;

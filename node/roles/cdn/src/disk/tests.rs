@@ -252,8 +252,22 @@ async fn files_of_the_full_policy_are_not_served_without_it() {
     let directory = tempfile::tempdir().unwrap();
     store(&open(directory.path()), "/a", &[], SMALL).await;
     let cache = open(directory.path());
-    let request = Request { policy: Policy::Anonymous, ..get("/a", &[]) };
+    let request = Request { policy: Policy::Assets, ..get("/a", &[]) };
     assert!(matches!(look(&cache, &request, NOW).await, Look::Record(_)));
     assert_eq!(cache.retain_apps(|_| Some(Policy::Full)), 0);
-    assert_eq!(cache.retain_apps(|_| Some(Policy::Anonymous)), 1);
+    assert_eq!(cache.retain_apps(|_| Some(Policy::Assets)), 1);
+}
+
+#[tokio::test]
+async fn files_that_were_stored_under_earlier_rules_are_dropped() {
+    let directory = tempfile::tempdir().unwrap();
+    store(&open(directory.path()), "/a", &[], SMALL).await;
+    assert_eq!(open(directory.path()).counts().disk_stored, 1);
+    for entry in std::fs::read_dir(directory.path()).unwrap() {
+        let path = entry.unwrap().path();
+        if let Some(rest) = std::fs::read(&path).unwrap().strip_suffix(b"rungcdn2") {
+            std::fs::write(&path, [rest, b"rungcdn1"].concat()).unwrap();
+        }
+    }
+    assert_eq!(open(directory.path()).counts().disk_stored, 0);
 }

@@ -1,7 +1,7 @@
 //! A seeded property test: whatever clients request and the app responds, each request reaches the
 //! app at most once, with its own method and credentials, and its client gets the right bytes.
 //!
-//! The only other requests are background revalidations. `RUNG_SEED` selects another seed.
+//! The only other requests are anonymous background fetches. `RUNG_SEED` selects another seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -98,8 +98,7 @@ impl Resource {
     ) -> Option<TcpStream> {
         let (policy, is_shared) = self.policies[usize::from(earlier >= 2)];
         let (id, cookie) = (request.field("x-id").unwrap(), request.field("cookie"));
-        let is_public = policy.contains("public") || policy.contains("s-maxage");
-        let is_private = !is_shared || (cookie.is_some() && !is_public) || self.status == 403;
+        let is_private = !is_shared || cookie.is_some() || self.status == 403;
         let mut fields = format!("{policy}x-for: {id}\r\nx-private: {is_private}\r\n");
         if self.has_validators {
             write!(fields, "etag: {ETAG}\r\nlast-modified: {MODIFIED}\r\n").unwrap();
@@ -202,7 +201,14 @@ async fn exchange(
 /// Checks what the app saw of one request, given the `Cache-Status` of its response.
 fn check_arrivals(sent: &Head, cache_status: Option<&str>, arrivals: &[&Head]) {
     let context = format!("{sent:?} {cache_status:?} {arrivals:?}");
-    assert!(arrivals.len() <= 1, "it was sent twice: {context}");
+    let is_probe = |it: &Head| sent.field("cookie").is_some() && it.field("cookie").is_none();
+    let (probes, arrivals): (Vec<&Head>, Vec<&Head>) =
+        arrivals.iter().copied().partition(|it| is_probe(it));
+    assert!(arrivals.len() <= 1 && probes.len() <= 2, "it was sent twice: {context}");
+    assert!(
+        probes.iter().all(|it| it.word(0) == "GET")
+            && (probes.is_empty() || sent.word(0) != "POST")
+    );
     let is_hit = cache_status.is_some_and(|status| status.contains("hit"));
     let Some(arrived) = arrivals.first() else {
         return assert!(is_hit || cache_status.is_none(), "it was never sent: {context}");

@@ -3,5 +3,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests spawn their clients and servers")]
 
 mod at_most_once;
+mod credentials;
 mod harness;
 mod streaming;

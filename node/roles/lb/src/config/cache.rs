@@ -67,6 +67,8 @@ pub enum Looked {
     File(CachedResponse),
     /// The answer is stale, and an anonymous `GET` revalidates it in the background.
     AnswerAndFetch(CachedResponse, Box<dyn Recorder>),
+    /// An anonymous `GET` fetches the URL in the background. Look again at once.
+    Probe(Box<dyn Recorder>),
     /// Look again afterwards.
     Wait(Turn),
     /// The same for files that are being unpacked. The app does not have them, so it waits longer.
@@ -102,6 +104,9 @@ pub enum Recorded {
 pub trait Recorder: Send {
     /// How the request to the app differs from the client's.
     fn rewrite(&self) -> Option<Rewrite>;
+
+    /// Whether a request header identifies the client, so that a background fetch omits it.
+    fn is_credential(&self, name: &[u8]) -> bool;
 
     /// Takes the head of the response to `request`, as it was sent to the app.
     fn head(&mut self, request: &RequestHead, response: &ResponseHead) -> Recorded;

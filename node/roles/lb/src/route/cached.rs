@@ -74,6 +74,7 @@ impl Forwarding<'_> {
                     self.revalidate(app, recorder);
                     return self.answer(response, app, record).await;
                 }
+                Looked::Probe(recorder) => self.revalidate(app, recorder),
                 Looked::Load(turn) => {
                     if tokio::time::timeout(LOAD_TIMEOUT, turn).await.is_err() {
                         return Ok(false);

@@ -24,8 +24,6 @@ use crate::request::{Forwarding, Record, Refusal};
 use crate::state::shared::Worker;
 use crate::state::snapshot::App;
 
-/// Fields that a background revalidation omits, besides conditions.
-const CLIENT_FIELDS: [&str; 3] = ["cookie", "authorization", "range"];
 const UNREADABLE: ErrorPage = ErrorPage::new(502, "The cached response is not valid HTTP");
 
 /// Everything that an exchange needs in order to outlive its request.
@@ -87,7 +85,7 @@ impl Forwarding<'_> {
         record: &mut Record,
     ) -> Result<bool, Refusal> {
         let request = match recorder.rewrite() {
-            Some(rewrite) => self.rewritten(&rewrite, false),
+            Some(rewrite) => self.rewritten(&rewrite, None),
             None => Some(self.request.clone()),
         };
         let Some(request) = request else { return Ok(false) };
@@ -136,10 +134,10 @@ impl Forwarding<'_> {
         }
     }
 
-    /// Starts to revalidate a stale response in the background.
+    /// Starts an anonymous fetch in the background, usually to revalidate a stale response.
     pub(crate) fn revalidate(&mut self, app: &Arc<App>, recorder: Box<dyn Recorder>) {
         let rewrite = recorder.rewrite().unwrap_or_default();
-        let Some(request) = self.rewritten(&rewrite, true) else { return };
+        let Some(request) = self.rewritten(&rewrite, Some(&*recorder)) else { return };
         let (mut fetch, app) = (self.fetch(request, app), Arc::clone(app));
         fetch.id = RequestId::new(&mut self.session.random);
         tokio::spawn(Box::pin(async move {
@@ -164,12 +162,16 @@ impl Forwarding<'_> {
         }));
     }
 
-    /// The request with other fields. An anonymous one is a `GET` for the whole response. Returns
-    /// `None` if the new fields exceed the limits.
-    fn rewritten(&self, rewrite: &Rewrite, is_anonymous: bool) -> Option<RequestHead> {
+    /// The request with other fields. For a `background` fetch, it is an anonymous `GET` of the
+    /// whole response. Returns `None` if the new fields exceed the limits.
+    fn rewritten(
+        &self,
+        rewrite: &Rewrite,
+        background: Option<&dyn Recorder>,
+    ) -> Option<RequestHead> {
         let request = self.request;
         let mut bytes = Vec::with_capacity(request.raw.len() + 128);
-        let is_head = request.method == Method::Head && !is_anonymous;
+        let is_head = request.method == Method::Head && background.is_none();
         bytes.extend_from_slice(if is_head { b"HEAD " } else { b"GET " });
         bytes.extend_from_slice(request.path());
         bytes.extend_from_slice(if request.http10 { b" HTTP/1.0\r\n" } else { b" HTTP/1.1\r\n" });
@@ -180,8 +182,9 @@ impl Forwarding<'_> {
             let name = request.bytes(field.name);
             let is = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
             let is_condition = name.get(..3).is_some_and(|it| it.eq_ignore_ascii_case(b"if-"));
-            let is_clients = is_condition || CLIENT_FIELDS.iter().any(is);
-            if !(rewrite.remove.iter().any(is) || is_anonymous && is_clients) {
+            let is_clients =
+                |it: &dyn Recorder| is_condition || is(&"range") || it.is_credential(name);
+            if !(rewrite.remove.iter().any(is) || background.is_some_and(is_clients)) {
                 write_field(name, request.bytes(field.value), &mut bytes);
             }
         }

@@ -79,6 +79,10 @@ impl Recorder for Recording {
         Some(Rewrite { remove: &["x-removed"], add: vec![("if-none-match", b"\"v1\"".to_vec())] })
     }
 
+    fn is_credential(&self, name: &[u8]) -> bool {
+        matches!(&name.to_ascii_lowercase()[..], b"cookie" | b"authorization")
+    }
+
     fn head(&mut self, _request: &RequestHead, response: &ResponseHead) -> Recorded {
         let body = Box::new(WhenStored(self.stored.clone(), Some(self.path.clone())));
         let head = head(response.content_length.unwrap() as usize);

@@ -22,7 +22,7 @@ import http.server, os, socketserver
 
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        self.send_response(200 if "Cookie" in self.headers else 401)
+        self.send_response(200 if "Cookie" in self.headers or "open" in self.path else 401)
         self.send_header("Cache-Control", self.path.partition("?")[2])
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -65,11 +65,13 @@ fn guarded_pages_stay_private_and_declared_files_survive_deploys() {
     };
 
     deploy("first", "[cdn]");
-    eventually("[cdn] shares the pages", SOON, || PAGES.iter().all(|it| is_shared(BALANCER, it)));
+    eventually("[cdn] shares an immutable response", SOON, || is_shared(BALANCER, PAGES[1]));
+    assert!(!(0..3).any(|_| is_shared(BALANCER, PAGES[0])));
     deploy("second", "");
     for port in [BALANCER, EDGE] {
         eventually("the login holds", SOON, || !PAGES.iter().any(|it| is_shared(port, it)));
     }
+    get(BALANCER, "/open?max-age=600", &[]);
     cluster.ctl(&["doctor"]).saying("club has no [cdn]");
     expect_chunk("first");
     cluster.ctl(&["rollback", "club"]).expect(0);
