@@ -28,7 +28,7 @@ static SITE: LazyLock<Site<Loaded>> = LazyLock::new(|| {
     for (name, text) in [("a/index.html", &*page), ("a/index.html.br", "br"), ("a/.env", SECRET)] {
         fs::write(dir.path().join(name), text).expect("a file");
     }
-    let files = FileSet::index(dir.path(), dir.path(), &MemoryBudget::new(1 << 20));
+    let files = FileSet::index(dir.path(), dir.path(), &MemoryBudget::new(1 << 20), |_| false);
     let mount = Mount {
         release: Arc::new(Loaded(files.expect("an index"))),
         version: "1".to_owned(),

@@ -18,6 +18,7 @@ pub mod archive;
 pub mod build;
 pub mod env_file;
 pub mod error_pages;
+pub mod htaccess;
 pub mod ignore;
 pub mod layer;
 pub mod manifest;

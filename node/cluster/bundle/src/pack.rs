@@ -52,6 +52,18 @@ pub enum PackError {
          [build], and check that .rungignore does not exclude it"
     )]
     StaticMissing(String),
+    #[error(
+        "{path}, line {line}: this condition denies access, but Rung evaluates only an <If> with \
+         one comparison, so it would not protect pages, scripts or images; split it into such \
+         sections, replace it with `Require` or `RewriteCond`, or remove it"
+    )]
+    UnevaluableDenial { path: String, line: usize },
+    #[error(
+        "{0} publishes every upload, even one that the app's own view refuses; remove serve_media \
+         from its MIDDLEWARE, and if all uploads are public, add a route to \
+         django.views.static.serve in urls.py"
+    )]
+    PublicUploads(String),
     #[error("{0} is neither a file, a directory nor a symbolic link")]
     Special(PathBuf),
     #[error("the name of {0} is not UTF-8")]
@@ -140,6 +152,7 @@ pub fn pack_with<W: Write>(
     }
     check_error_pages(&manifest, &found)?;
     check_static_site(&manifest, &found)?;
+    found.iter().try_for_each(|entry| exposure::check(folder, &manifest, &entry.path))?;
     found.retain(|entry| entry.path != manifest::FILE_NAME);
     found.sort_by(|a, b| a.path.cmp(&b.path));
     let total = found.iter().map(|entry| entry.size).sum();

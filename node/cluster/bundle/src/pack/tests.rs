@@ -213,7 +213,6 @@ fn private_files_that_become_public_get_a_warning() {
     let app = tempfile::tempdir().unwrap();
     for (name, text) in [
         ("rung.toml", "name = 'a'\ndomain = 'a.test'\nstatic.dir = '.'"),
-        ("rung_settings.py", "MIDDLEWARE = [*MIDDLEWARE, \"rung_settings.serve_media\"]"),
         (".htaccess", "Deny from all"),
         ("a.SQL.gz", ""),
         ("a.sql.js", ""),
@@ -222,5 +221,26 @@ fn private_files_that_become_public_get_a_warning() {
     }
     let warnings = pack_to_vec(app.path(), &Limits::default()).unwrap().0.warnings;
     let paths: Vec<_> = warnings.iter().filter_map(|it| it.split(' ').next()).collect();
-    assert_eq!(paths, [".htaccess", "a.SQL.gz", "rung_settings.py"]);
+    assert_eq!(paths, ["a.SQL.gz"]);
+}
+
+#[test]
+fn a_file_that_defeats_a_guard_stops_the_deploy() {
+    let error = |name: &str, text: &str| {
+        let app = tempfile::tempdir().unwrap();
+        fs::create_dir_all(app.path().join("public/admin")).unwrap();
+        let manifest = "name = 'a'\ndomain = 'a.test'\nweb.document_root = 'public'";
+        fs::write(app.path().join("rung.toml"), manifest).unwrap();
+        fs::write(app.path().join(name), text).unwrap();
+        pack_to_vec(app.path(), &Limits::default()).err().map(|it| it.to_string())
+    };
+    let middleware = "MIDDLEWARE = [*MIDDLEWARE, \"rung_settings.serve_media\"]";
+    assert!(error("rung_settings.py", middleware).unwrap().contains("publishes every upload"));
+    assert_eq!(error("rung_settings.py", &format!("def serve_media(): ...\n# {middleware}")), None);
+
+    let denial = "Options -Indexes\n<If \"! -R '10.0.0.0/8'\">\nRequire all denied\n</If>";
+    assert!(error("public/.htaccess", denial).unwrap().starts_with("public/.htaccess, line 2:"));
+    assert_eq!([error("public/admin/.htaccess", denial), error(".htaccess", denial)], [None, None]);
+    let header = denial.replace("Require all denied", "Header set A b");
+    assert_eq!(error("public/.htaccess", &header), None);
 }

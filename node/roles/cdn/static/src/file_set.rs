@@ -1,6 +1,6 @@
 //! The index of one release's static files.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -21,18 +21,31 @@ const WELL_KNOWN: &str = ".well-known";
 #[derive(Debug, Default)]
 pub struct FileSet {
     assets: HashMap<String, Arc<Asset>>,
+    withheld: HashSet<String>,
 }
 
 impl FileSet {
-    /// Reads and hashes the files below `dir`, except for links and hidden files. Content that
-    /// exceeds the budget goes to an unnamed file in `scratch`. This blocks.
+    /// Reads and hashes the files below `dir`, except for links, hidden files and those that
+    /// `withholds` selects. Content that exceeds the budget goes to an unnamed file in `scratch`.
+    /// This blocks.
     ///
     /// # Errors
     /// When a file cannot be read, or `scratch` cannot be written.
-    pub fn index(dir: &Path, scratch: &Path, budget: &Arc<MemoryBudget>) -> io::Result<Self> {
+    pub fn index(
+        dir: &Path,
+        scratch: &Path,
+        budget: &Arc<MemoryBudget>,
+        mut withholds: impl FnMut(&str) -> bool,
+    ) -> io::Result<Self> {
         let storage = Arc::new(Storage::new(budget, scratch));
         let mut files: HashMap<String, Stored> = HashMap::new();
-        for name in list(dir)? {
+        let (withheld, served): (Vec<_>, Vec<_>) =
+            list(dir)?.into_iter().partition(|it| withholds(it));
+        if let Some(first) = withheld.first() {
+            let (dir, count) = (dir.display(), withheld.len());
+            tracing::info!(%dir, count, first, ".htaccess withholds static files");
+        }
+        for name in served {
             let stored = storage.add_file(&dir.join(&name))?;
             files.insert(name, stored);
         }
@@ -43,7 +56,14 @@ impl FileSet {
             let precompressed = Coding::ALL.into_iter().filter_map(sibling).collect();
             (name.clone(), Arc::new(Asset::new(name, stored.clone(), precompressed, &storage)))
         };
-        Ok(Self { assets: files.iter().map(asset).collect() })
+        Ok(Self {
+            assets: files.iter().map(asset).collect(),
+            withheld: HashSet::from_iter(withheld),
+        })
+    }
+
+    pub(crate) fn withholds(&self, name: &str) -> bool {
+        self.withheld.contains(name)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Arc<Asset>> {

@@ -116,14 +116,17 @@ impl<R: Release> Site<R> {
 
     /// `rest` is the path below the prefix.
     fn find<'a>(
-        &self,
+        &'a self,
         mount: &'a Mount<R>,
         rest: &[u8],
         purpose: Purpose,
         request: &Request<'_>,
     ) -> Option<Lookup<'a, R>> {
         mount.with_files(|files| {
-            let serve = |name: &str| mount.serve(files, name, purpose, request);
+            let serve = |name: &str| {
+                files.get(name)?;
+                self.unless_withheld(name, || mount.serve(files, name, purpose, request))
+            };
             let decoded = decode(rest)?;
             let name = decoded.strip_prefix('/').unwrap_or(&decoded);
             if decoded.ends_with('/') {
@@ -136,6 +139,16 @@ impl<R: Release> Site<R> {
                 Some(Lookup::Response(Response::add_slash(request.path, request.query)))
             })
         })
+    }
+
+    /// The current release's `.htaccess` also protects the same file in other releases.
+    fn unless_withheld<'a>(
+        &'a self,
+        name: &str,
+        serve: impl FnOnce() -> Option<Lookup<'a, R>>,
+    ) -> Option<Lookup<'a, R>> {
+        let Some(current) = &self.current else { return serve() };
+        current.with_files(|files| if files.withholds(name) { None } else { serve() })
     }
 
     fn find_in_other_releases(&self, request: &Request<'_>) -> Option<Lookup<'_, R>> {
@@ -157,7 +170,9 @@ impl<R: Release> Site<R> {
             let is_reachable = || self.keeps_plain_url(mount, age, &name);
             match mount.release.files() {
                 Availability::Ready(files) if files.get(&name).is_some() && is_reachable() => {
-                    return mount.serve(files, &name, Purpose::Plain, request);
+                    return self.unless_withheld(&name, || {
+                        mount.serve(files, &name, Purpose::Plain, request)
+                    });
                 }
                 // The app's routes must not stall while a deploy unpacks the next release.
                 Availability::NotLoaded

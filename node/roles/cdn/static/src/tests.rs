@@ -8,6 +8,8 @@ use crate::names::is_fingerprinted;
 use crate::*;
 
 const HTML: (&str, &str) = ("Accept", "text/html,application/xhtml+xml;q=0.9,*/*;q=0.8");
+/// The content of a file that `.htaccess` withholds.
+const DENIED: &str = "denied";
 const GZIP: (&str, &str) = ("Accept-Encoding", "gzip, br");
 
 /// `None` is a release that has not been loaded.
@@ -27,7 +29,10 @@ fn index(files: &[(&str, &str)], budget: &Arc<MemoryBudget>) -> FileSet {
         fs::write(path, text).unwrap();
     }
     std::os::unix::fs::symlink(files[0].0, dir.path().join("link")).unwrap();
-    FileSet::index(dir.path(), &std::env::temp_dir(), budget).unwrap()
+    FileSet::index(dir.path(), &std::env::temp_dir(), budget, |name| {
+        files.contains(&(name, DENIED))
+    })
+    .unwrap()
 }
 
 fn mount(version: &str, prefix: &str, files: &[(&str, &str)]) -> Mount<Option<FileSet>> {
@@ -417,5 +422,17 @@ fn the_charset_can_be_omitted() {
         let files = declared(&format!("charset = {charset}"), &[("a.css", "a")]);
         let site = Site { current: Some(files), ..site("", &[]) };
         assert_eq!(get(&site, "/a.css", &[]).header("content-type"), Some(expected));
+    }
+}
+
+#[test]
+fn a_file_that_the_current_release_withholds_is_served_from_no_release() {
+    let mut site = site("", &[("index.html", "home"), ("scan.3f2a9c1b.png", DENIED)]);
+    site.recent.push(mount("v1", "", &[("scan.3f2a9c1b.png", "scan"), ("a.3f2a9c1b.js", "old")]));
+    for target in ["/scan.3f2a9c1b.png", "/@v2/scan.3f2a9c1b.png", "/@v1/scan.3f2a9c1b.png"] {
+        assert_eq!(outcome(&site, target, &[]), "app", "{target}");
+    }
+    for target in ["/a.3f2a9c1b.js", "/@v1/a.3f2a9c1b.js"] {
+        assert_eq!(get(&site, target, &[]).body, b"old");
     }
 }

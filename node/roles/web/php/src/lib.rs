@@ -9,7 +9,6 @@ mod fastcgi;
 mod files;
 mod fpm;
 mod gateway;
-mod htaccess;
 mod route;
 mod server;
 
@@ -21,7 +20,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
 pub use fastcgi::parse_any;
-pub use htaccess::denies;
 
 type Env = BTreeMap<String, String>;
 

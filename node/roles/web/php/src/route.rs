@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 
 use hyper::StatusCode;
 use percent_encoding::percent_decode_str;
+use rung_bundle::htaccess::{Access, Diversion, Request};
 use rung_bundle::pack::is_database_name;
-
-use crate::htaccess::{Access, Diversion, Request};
 
 /// As in Apache.
 const MAX_REWRITES: usize = 10;

@@ -17,6 +17,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rung_bundle::htaccess;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -26,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use crate::fpm::Fpm;
 use crate::gateway::{Gateway, Peers};
 use crate::route::{Route, Site};
-use crate::{Env, Error, cannot, files, htaccess, variable};
+use crate::{Env, Error, cannot, files, variable};
 
 const MAX_CONNECTIONS: usize = 4096;
 /// Above the load balancer's limit, because it adds some.

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
+use rung_bundle::htaccess::{Layout, StaticRules};
 use rung_host::Host;
 use rung_proto::Digest;
 use rung_static::{Availability, FileSet, MemoryBudget, Release};
@@ -23,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub struct ReleaseFiles {
     /// The bundle or layer that contains them.
     pub digest: Digest,
-    pub dir: String,
+    pub layout: Layout,
     /// Older releases are read from the disk, which leaves the memory to the current ones.
     pub is_older: bool,
     files: OnceLock<FileSet>,
@@ -44,17 +45,9 @@ impl Release for ReleaseFiles {
 }
 
 impl ReleaseFiles {
-    pub fn new(digest: Digest, dir: &str, is_older: bool) -> Arc<Self> {
+    pub fn new(digest: Digest, layout: Layout, is_older: bool) -> Arc<Self> {
         let (files, loading, failed_at, is_preloaded) = Default::default();
-        Arc::new(Self {
-            digest,
-            dir: dir.to_owned(),
-            is_older,
-            files,
-            loading,
-            failed_at,
-            is_preloaded,
-        })
+        Arc::new(Self { digest, layout, is_older, files, loading, failed_at, is_preloaded })
     }
 
     /// True only for the first call.
@@ -82,7 +75,8 @@ impl ReleaseFiles {
     async fn unpack(&self, host: &Host, memory: Arc<MemoryBudget>) -> io::Result<FileSet> {
         let digest = self.digest;
         host.bundles.fetch(digest).await.map_err(io::Error::other)?;
-        let (data, store, dir) = (Arc::clone(&host.data), host.bundles.store(), self.dir.clone());
+        let (data, store, layout) =
+            (Arc::clone(&host.data), host.bundles.store(), self.layout.clone());
         let index = move || {
             let parent = data.make_private_dir(DIRECTORY).map_err(io::Error::other)?;
             let target = parent.join(digest.to_string());
@@ -91,11 +85,13 @@ impl ReleaseFiles {
             } else {
                 store.unpack(digest, &target, None).map_err(io::Error::other)?;
             }
-            let Some(resolved) = resolve(&target.canonicalize()?, &dir) else {
+            let (release, dir) = (target.canonicalize()?, layout.dir.as_str());
+            let Some(resolved) = resolve(&release, dir) else {
                 tracing::warn!(%digest, dir, "[static] dir is not a folder within the release");
                 return Ok(FileSet::default());
             };
-            FileSet::index(&resolved, &parent, &memory)
+            let mut rules = StaticRules::new(&release, &layout);
+            FileSet::index(&resolved, &parent, &memory, |name| rules.withholds(name))
         };
         tokio::task::spawn_blocking(index).await?
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use rung_bundle::htaccess::Layout;
 use rung_bundle::layer::Part;
 use rung_control_plane::State;
 use rung_control_plane::decisions::rollout;
@@ -61,6 +62,7 @@ fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
         let (Some(files), Some(digest)) = (&release.manifest.files, source(release)) else {
             continue;
         };
+        let layout = Layout::of(&release.manifest)?;
         let is_running = *number == current || app.runs(*number);
         let is_older = !is_running && site.recent.len() == RECENT_RELEASES;
         // A release that becomes an older one is not carried over, which frees its memory.
@@ -69,10 +71,9 @@ fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
             .chain(site.mounts())
             .map(|mount| &mount.release)
             .filter(|known| is_older || !known.is_older)
-            .find(|known| known.digest == digest && known.dir == files.dir);
+            .find(|known| known.digest == digest && known.layout == layout);
         let mount = Mount {
-            release: known
-                .map_or_else(|| ReleaseFiles::new(digest, &files.dir, is_older), Arc::clone),
+            release: known.map_or_else(|| ReleaseFiles::new(digest, layout, is_older), Arc::clone),
             version: version(digest),
             prefix: files.path.clone(),
             fallback: files.fallback.clone(),

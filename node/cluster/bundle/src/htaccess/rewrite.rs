@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
-use hyper::StatusCode;
+use http::StatusCode;
 
 use super::Access;
 use super::syntax::{Directive, groups};
 
 const MAX_EXPANDED_BYTES: usize = 16 * 1024;
 
-pub(crate) enum Diversion {
+/// Why a request does not get the file that it names.
+pub enum Diversion {
     Refuse(StatusCode),
     Redirect(StatusCode, String),
     /// Another path of the site. The query is in [`Access::query`].
@@ -54,6 +55,19 @@ impl Access<'_> {
             base = directory;
         }
         self.rewrite(base, &rules)
+    }
+
+    /// Whether a rewrite rule or a redirect in an `<If>` section refuses the request.
+    pub(super) fn refuses(&self, section: &[Directive]) -> bool {
+        let (directives, file) = (Vec::from_iter(section), self.file.to_string_lossy());
+        let blocks = directives.split_inclusive(|it| it.name == "rewriterule");
+        let mut rules = blocks.filter_map(|block| Some((*block.last()?, block)));
+        section.iter().any(|it| matches!(self.alias(it), Some(Diversion::Refuse(_))))
+            || rules.any(|(rule, block)| {
+                rule.name == "rewriterule"
+                    && is_refusal(rule)
+                    && self.applies(rule, block, &file).is_some()
+            })
     }
 
     fn rewrite(&mut self, base: &str, directives: &[&Directive]) -> Option<Diversion> {
@@ -123,7 +137,8 @@ impl Access<'_> {
             if !holds && it.argument(0) == "expr" {
                 holds = self.expression(it.argument(1)).unwrap_or(if_unknown);
             } else if !holds {
-                let value = self.expand(it.argument(0), &found);
+                let value =
+                    self.expand(it.argument(0), &found).filter(|value| self.may_test(it, value));
                 holds = value
                     .and_then(|value| test(it, 1, &value, &mut found[1]))
                     .unwrap_or(if_unknown);
@@ -133,6 +148,13 @@ impl Access<'_> {
             }
         }
         Some(found)
+    }
+
+    /// The rules of `[static]` run with the node's privileges, so they test no file outside the site.
+    fn may_test(&self, condition: &Directive, value: &str) -> bool {
+        self.static_prefix.is_none()
+            || !condition.argument(1).trim_start_matches('!').starts_with('-')
+            || Path::new(value).starts_with(self.root) && !value.contains("/../")
     }
 
     fn alias(&self, it: &Directive) -> Option<Diversion> {
@@ -187,6 +209,18 @@ impl Access<'_> {
             (text.len() <= MAX_EXPANDED_BYTES).then_some(())?;
         }
         Some(text)
+    }
+}
+
+/// Whether a rewrite rule or a redirect responds with an error.
+pub(super) fn is_refusal(it: &Directive) -> bool {
+    let is_error = |code: &str| status(code).is_some_and(|status| status.as_u16() >= 400);
+    match it.name.as_str() {
+        "rewriterule" => {
+            flags(it, "f forbidden g gone").next().is_some()
+                || flags(it, "r redirect").any(is_error)
+        }
+        name => name.starts_with("redirect") && is_error(it.argument(0)),
     }
 }
 

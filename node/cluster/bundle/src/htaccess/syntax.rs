@@ -1,6 +1,7 @@
 //! The directives, sections and patterns of an `.htaccess` file.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use fancy_regex::Regex;
@@ -16,6 +17,8 @@ pub(super) struct Directive {
     pub name: String,
     pub arguments: Vec<String>,
     pub children: Vec<Directive>,
+    /// From 1.
+    pub line: usize,
 }
 
 impl Directive {
@@ -43,19 +46,27 @@ impl Directive {
 }
 
 /// The directives that apply to a request method in Apache 2.4. `None` if they are nested too deeply.
-pub(super) fn parse(text: &str, method: &str) -> Option<Vec<Directive>> {
-    let text = text.replace("\\\r\n", "").replace("\\\n", "");
-    let mut lines = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'));
-    section(&mut lines, if method == "HEAD" { "GET" } else { method }, 0)
+pub(super) fn parse(text: &str, method: &str) -> Option<Rc<[Directive]>> {
+    let mut joined: Vec<(usize, String)> = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        match joined.last_mut().filter(|(_, start)| start.ends_with('\\')) {
+            Some((_, start)) => start.replace_range(start.len() - 1.., line),
+            None => joined.push((number, line.to_owned())),
+        }
+    }
+    let lines = joined.iter().map(|(number, line)| (*number, line.trim()));
+    let mut lines = lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#'));
+    section(&mut lines, if method == "HEAD" { "GET" } else { method }, 0).map(Rc::from)
 }
 
 fn section(
-    lines: &mut dyn Iterator<Item = &str>,
+    lines: &mut dyn Iterator<Item = (usize, &str)>,
     method: &str,
     depth: usize,
 ) -> Option<Vec<Directive>> {
     let mut directives = Vec::new();
-    while let Some(line) = lines.next().filter(|it| depth == 0 || !it.starts_with("</")) {
+    while let Some((number, line)) = lines.next().filter(|it| depth == 0 || !it.1.starts_with("</"))
+    {
         let is_section = line.starts_with('<') && !line.starts_with("</");
         let line = line.rsplit_once('>').filter(|_| is_section).map_or(line, |(tag, _)| tag);
         let (name, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
@@ -65,8 +76,12 @@ fn section(
             true => section(lines, method, depth + 1)?,
             false => Vec::new(),
         };
-        let mut it =
-            Directive { arguments: words(rest, name.starts_with("rewrite")), name, children };
+        let mut it = Directive {
+            arguments: words(rest, name.starts_with("rewrite")),
+            name,
+            children,
+            line: number,
+        };
         let applies = match it.name.as_str() {
             "<ifmodule" => has_module(it.argument(0)),
             "<ifversion" => has_version(it.argument(0), it.argument(1)),

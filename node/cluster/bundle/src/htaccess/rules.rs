@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use rung_proto::prefix::mask;
 
 use super::Access;
+use super::rewrite::is_refusal;
 use super::syntax::Directive;
 
 /// What the sections so far decide about a request.
@@ -13,6 +14,8 @@ struct Verdict {
     require_denies: bool,
     order_denies: bool,
     satisfies_any: bool,
+    /// By a rewrite rule or a redirect, which no grant overrides.
+    is_refused: bool,
     /// `php_flag engine off`, as found in upload directories.
     no_scripts: bool,
 }
@@ -20,6 +23,7 @@ struct Verdict {
 impl Verdict {
     fn denies(self) -> bool {
         match self.satisfies_any {
+            _ if self.is_refused => true,
             true => self.require_denies && self.order_denies,
             false => self.require_denies || self.order_denies,
         }
@@ -32,7 +36,9 @@ impl Access<'_> {
         let directories = || self.levels.iter().map(|(_, directives)| directives);
         let mut verdict = directories().fold(Verdict::default(), |outer, it| self.merge(outer, it));
         for kinds in [&["<files"][..], &["<if", "<else"]] {
-            verdict = directories().fold(verdict, |outer, it| self.sections(outer, it, kinds));
+            for (depth, directives) in directories().enumerate() {
+                verdict = self.sections(verdict, directives, kinds, depth > 0 || self.is_data_file);
+            }
         }
         self.is_incomplete || verdict.denies() || verdict.no_scripts && self.name.ends_with(".php")
     }
@@ -44,7 +50,40 @@ impl Access<'_> {
         named.flat_map(|it| &it.children).any(|it| it.name == "require" || it.name == "allow")
     }
 
-    fn sections(&self, mut verdict: Verdict, directives: &[Directive], kinds: &[&str]) -> Verdict {
+    /// The line of the first condition that cannot be evaluated and has a denial in any branch.
+    /// `outer` is such a condition around the directives.
+    pub(super) fn unevaluable_denial(
+        &self,
+        directives: &[Directive],
+        outer: Option<usize>,
+    ) -> Option<usize> {
+        let denies = || self.merge(Verdict::default(), directives).denies();
+        if outer.is_some() && (denies() || directives.iter().any(is_refusal)) {
+            return outer;
+        }
+        let mut unknown = None;
+        directives.iter().find_map(|it| {
+            let own = || self.expression(&it.arguments.join(" ")).is_none().then_some(it.line);
+            unknown = match it.name.as_str() {
+                "<else" => unknown,
+                "<elseif" => unknown.or_else(own),
+                name if name.starts_with("<if") => own(),
+                name if name.starts_with("<files") => None,
+                _ => return None,
+            };
+            self.unevaluable_denial(&it.children, outer.or(unknown))
+        })
+    }
+
+    /// A denial under a condition that cannot be evaluated applies if `is_strict`. In the document
+    /// root, it usually blocks bots, and applying it would take the site down.
+    fn sections(
+        &self,
+        mut verdict: Verdict,
+        directives: &[Directive],
+        kinds: &[&str],
+        is_strict: bool,
+    ) -> Verdict {
         // Whether an earlier branch of the same `<If>` applies.
         let mut is_taken = Some(false);
         for it in directives.iter().filter(|it| kinds.iter().any(|kind| it.name.starts_with(kind)))
@@ -59,10 +98,12 @@ impl Access<'_> {
             };
             is_taken = applies;
             if applies != Some(false) {
-                let inner = self.merge(verdict, &it.children);
-                let inner = self.sections(inner, &it.children, &["<files", "<if", "<else"]);
+                let mut inner = self.merge(verdict, &it.children);
+                inner.is_refused |= !is_files && self.refuses(&it.children);
+                let inner =
+                    self.sections(inner, &it.children, &["<files", "<if", "<else"], is_strict);
                 // A condition that cannot be evaluated grants nothing.
-                if applies.is_some() || inner.denies() && (is_files || self.is_data_file) {
+                if applies.is_some() || inner.denies() && (is_files || is_strict) {
                     verdict = inner;
                 }
             }

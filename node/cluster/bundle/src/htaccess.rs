@@ -1,7 +1,10 @@
 //! The `.htaccess` directives with which apps protect files or hide `.php`. Others are ignored.
+//!
+//! The PHP server evaluates them for each request, and `[static]` once for each file.
 
 mod rewrite;
 mod rules;
+mod static_site;
 mod syntax;
 
 use std::cell::Cell;
@@ -9,24 +12,28 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use hyper::http::request::Parts;
+use http::request::Parts;
 
-pub(crate) use self::rewrite::Diversion;
+pub use self::rewrite::Diversion;
+pub use self::static_site::{Layout, StaticRules};
 use self::syntax::{Directive, groups, is_match};
 
 const MAX_BYTES: u64 = 1024 * 1024;
+/// An address that no rule admits by name (RFC 5737).
+const VISITOR: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 /// The extensions of what a site needs to show its pages.
 const PAGE_FILES: &str = "avif css gif ico jpeg jpg js mjs php png svg ttf webp woff woff2";
 /// A variable, an operator, and a string or a regular expression with its flag.
 const COMPARISON: &str =
     r"^%\{([\w:-]+)\} *([=!])(?:= *'([^']*)'|~ *(?:m#([^#]*)#|/([^/]*)/)(i?))$";
 
-pub(crate) struct Request {
+/// What the rules can test about a request.
+pub struct Request {
     pub head: Parts,
     pub client: IpAddr,
     /// Whether access may depend on the client's identity, so that no shared cache may store the response.
@@ -51,9 +58,11 @@ impl Request {
 }
 
 /// The rules on one path, for one request.
-pub(crate) struct Access<'a> {
+pub struct Access<'a> {
     request: &'a Request,
     root: &'a Path,
+    /// For `[static]`, the URL path of `root`.
+    static_prefix: Option<&'a str>,
     /// Decoded, and without empty segments.
     path: String,
     pub query: String,
@@ -61,9 +70,9 @@ pub(crate) struct Access<'a> {
     pub file: PathBuf,
     name: String,
     /// The URL path and the directives of each directory, from the top.
-    levels: Rc<[(String, Vec<Directive>)]>,
+    levels: Rc<[(String, Rc<[Directive]>)]>,
     env: BTreeMap<String, String>,
-    /// A denial under a condition that cannot be evaluated applies only to such a file.
+    /// A denial under a condition that cannot be evaluated always applies to such a file.
     pub is_data_file: bool,
     /// Set if a file was unreadable or too large, which denies everything.
     is_incomplete: bool,
@@ -74,35 +83,40 @@ pub(crate) struct Access<'a> {
 impl<'a> Access<'a> {
     /// `path` is decoded, and has no `..`.
     pub fn open(root: &'a Path, request: &'a Request, path: &[u8]) -> Self {
-        Self::with_reader(root, request, path, read)
+        let method = request.head.method.as_str();
+        Self::with_reader(root, None, request, path, |it| syntax::parse(&read(it)?, method))
     }
 
     fn with_reader(
         root: &'a Path,
+        static_prefix: Option<&'a str>,
         request: &'a Request,
         path: &[u8],
-        read: impl Fn(&Path) -> Option<String>,
+        mut read: impl FnMut(&Path) -> Option<Rc<[Directive]>>,
     ) -> Self {
         let mut names = path.split(|it| *it == b'/').filter(|it| !matches!(*it, b"" | b"."));
-        let mut normal: String =
-            names.clone().flat_map(|it| ["/".into(), String::from_utf8_lossy(it)]).collect();
+        let mut base = static_prefix.unwrap_or_default().to_owned();
+        let mut normal = base.clone();
+        normal.extend(names.clone().flat_map(|it| ["/".into(), String::from_utf8_lossy(it)]));
         normal.extend(path.ends_with(b"/").then_some('/'));
-        let (mut file, mut base, mut name) = (root.to_owned(), String::new(), String::new());
+        let (mut file, mut name) = (root.to_owned(), String::new());
         let (mut levels, mut is_incomplete) = (Vec::new(), false);
         while levels.is_empty() || file.is_dir() {
             base = format!("{base}{}/", std::mem::take(&mut name));
-            let parsed =
-                read(&file).and_then(|it| syntax::parse(&it, request.head.method.as_str()));
+            let parsed = read(&file);
             is_incomplete |= parsed.is_none();
             levels.push((base.clone(), parsed.unwrap_or_default()));
             let Some(next) = names.next() else { break };
             file.push(OsStr::from_bytes(next));
             name = String::from_utf8_lossy(next).into_owned();
         }
-        let is_page_file = PAGE_FILES.split(' ').any(|it| file.extension() == Some(OsStr::new(it)));
+        let is_page_file = PAGE_FILES.split(' ').any(|it| file.extension() == Some(OsStr::new(it)))
+            || static_prefix.is_some()
+                && file.extension().is_some_and(|it| it == "html" || it == "htm");
         let mut access = Self {
             request,
             root,
+            static_prefix,
             path: normal,
             query: request.head.uri.query().unwrap_or_default().to_owned(),
             is_data_file: !is_page_file && file.is_file(),
@@ -113,14 +127,14 @@ impl<'a> Access<'a> {
             is_incomplete,
             is_final: false,
         };
-        for directive in access.levels.clone().iter().flat_map(|it| &it.1) {
+        for directive in access.levels.clone().iter().flat_map(|it| it.1.iter()) {
             access.set_env_if(directive);
         }
         access
     }
 
     fn directives(&self) -> impl DoubleEndedIterator<Item = &Directive> {
-        self.levels.iter().flat_map(|(_, directives)| directives)
+        self.levels.iter().flat_map(|(_, directives)| directives.iter())
     }
 
     fn set_env_if(&mut self, it: &Directive) -> Option<()> {
@@ -158,10 +172,15 @@ impl<'a> Access<'a> {
             "REQUEST_URI" => self.path.clone(),
             "QUERY_STRING" => self.query.clone(),
             "REQUEST_FILENAME" | "SCRIPT_FILENAME" => self.file.display().to_string(),
-            "DOCUMENT_ROOT" => self.root.display().to_string(),
+            "DOCUMENT_ROOT" => self
+                .root
+                .to_string_lossy()
+                .strip_suffix(self.static_prefix.unwrap_or(""))?
+                .to_owned(),
             "REQUEST_METHOD" => head.method.to_string(),
             "THE_REQUEST" => format!("{} {} HTTP/1.1", head.method, head.uri),
             "REMOTE_ADDR" => request.client.to_string(),
+            "REMOTE_HOST" if self.static_prefix.is_some() => request.client.to_string(),
             "SERVER_NAME" => request.header("host").split(':').next()?.to_owned(),
             "HTTPS" => by_scheme("on", "off"),
             "REQUEST_SCHEME" => by_scheme("https", "http"),
@@ -194,16 +213,24 @@ fn read(directory: &Path) -> Option<String> {
     }
     // Comments are often in Latin-1.
     let lossy = |_| String::from_utf8_lossy(&bytes).into_owned();
-    (bytes.len() as u64 != MAX_BYTES)
-        .then(|| rung_bundle::text::decode(&bytes).unwrap_or_else(lossy))
+    (bytes.len() as u64 != MAX_BYTES).then(|| crate::text::decode(&bytes).unwrap_or_else(lossy))
+}
+
+/// Calls `judge` with the rules of one `.htaccess` file for a file in its directory.
+fn with_text<T>(htaccess: &str, name: &str, judge: impl FnOnce(Access<'_>) -> T) -> T {
+    let request = Request::new(http::Request::new(()).into_parts().0, VISITOR);
+    let read = |_: &Path| syntax::parse(htaccess, "GET");
+    judge(Access::with_reader(Path::new("/dev/null"), None, &request, name.as_bytes(), read))
 }
 
 /// Whether an `.htaccess` file withholds a file in its directory. The entry point for fuzzing.
 pub fn denies(htaccess: &str, name: &str) -> bool {
-    let request = Request::new(hyper::Request::new(()).into_parts().0, [127, 0, 0, 1].into());
-    let read = |_: &Path| Some(htaccess.to_owned());
-    let mut access = Access::with_reader(Path::new("/dev/null"), &request, name.as_bytes(), read);
-    access.denies() || access.diversion().is_some()
+    with_text(htaccess, name, |mut access| access.denies() || access.diversion().is_some())
+}
+
+/// The line number of the first `<If>` that may deny access and cannot be evaluated.
+pub fn unevaluable_denial(htaccess: &str) -> Option<usize> {
+    with_text(htaccess, "", |access| access.unevaluable_denial(&access.levels.first()?.1, None))
 }
 
 #[cfg(test)]
@@ -237,6 +264,30 @@ mod tests {
         assert!(denies(&(section("a", "granted") + "Deny from all"), "a"));
         assert!(denies(&(section("(", "granted") + "Require all denied"), "a"));
         assert!(denies(&section("(", "denied"), "a"));
+    }
+
+    #[test]
+    fn a_denial_under_a_condition_that_cannot_be_evaluated_is_found() {
+        let line = |rules: &str| {
+            let text = rules.replace("SIMPLE", "\"%{HTTPS} == 'on'\"").replace("; ", "\n");
+            unevaluable_denial(&format!("# comment\nOptions \\\n-Indexes\n{text}"))
+        };
+        for rules in [
+            "<If \"a && b\">; Require all denied; </If>",
+            "<If \"-R '10.0.0.0/8'\">; Require all granted; </If>; <Else>; Deny from all; </Else>",
+            "<IfDefine A>; <Files a.php>; Require ip 10; </Files>; </IfDefine>",
+            "<If \"a && b\">; RewriteRule \\.php$ - [F]; </If>",
+            "<If \"a && b\">; Redirect 404 /admin; </If>",
+        ] {
+            assert_eq!(line(rules), Some(4), "{rules}");
+        }
+        for rules in [
+            "<If SIMPLE>; Require all denied; </If>; <Else>; Require all denied; </Else>",
+            "<If \"a && b\">; Header set A b; Redirect 301 / /a; </If>; <Files a>; Deny from all",
+            "<IfModule mod_authz_core.c>; Require all denied; </IfModule>",
+        ] {
+            assert_eq!(line(rules), None, "{rules}");
+        }
     }
 
     proptest::proptest! {
