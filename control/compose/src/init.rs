@@ -12,6 +12,10 @@ use crate::settings::Settings;
 use crate::stores;
 use crate::text::to_name;
 
+/// The lines of `[web]` that keep the logins of a new app off plain HTTP.
+pub const HTTPS_REDIRECT: &str =
+    "# Applies to each name once it has a certificate.\nhttps = \"redirect\"";
+
 /// Uses only the files and profiles of `settings`.
 ///
 /// # Errors
@@ -55,7 +59,10 @@ pub fn manifest(
             text += &entry(name, format!("{} = {}", quote(&key), quote(&host)));
         }
         text += "\n# The port behind `domain`.\n";
-        text += &entry(web, format!("[web]\nservice = {}\nport = {port}", quote(web)));
+        text += &entry(
+            web,
+            format!("[web]\nservice = {}\nport = {port}\n{HTTPS_REDIRECT}", quote(web)),
+        );
     }
     for (role, name) in stores {
         text += &format!("\n[{role}]\nservice = {}\n", quote(name));

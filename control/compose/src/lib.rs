@@ -26,7 +26,7 @@ mod yaml;
 
 pub use dockerfile::Stage;
 pub use error::Error;
-pub use init::manifest;
+pub use init::{HTTPS_REDIRECT, manifest};
 pub use load::Input;
 pub use resolve::{Resolved, resolve};
 pub use select::{compose_files, dockerfile};

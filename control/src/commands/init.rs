@@ -7,6 +7,7 @@ mod config;
 mod constraints;
 mod declared;
 mod django;
+mod express;
 mod frameworks;
 mod letter_case;
 mod node;

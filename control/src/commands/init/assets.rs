@@ -8,7 +8,7 @@ use std::path::Path;
 use super::config::{Config, Web};
 use super::project::{JAVASCRIPT, PYTHON, Pattern, Project, contains, find, is_plain, join};
 use super::static_files::StaticFiles;
-use super::{node, sites};
+use super::{express, node, sites};
 
 const MAX_DIR_BYTES: usize = 200;
 const CACHE_CONTROL: &str = "Cache-Control";
@@ -129,8 +129,7 @@ fn bundled(project: &Project, build: &str, settings: &str) -> Option<StaticFiles
     if has_only_hashed(project, dir, settings) {
         files = files.all_immutable();
     }
-    let code = project.code(JAVASCRIPT);
-    match code.iter().find_map(|it| open_express_setup(it.1, &output.dir)) {
+    match express::public_setup(project, &output.dir) {
         Some(setup) if output.path == "/" => {
             files.cache_all("public, max-age=0");
             files.headers.extend(setup.contains("cors()").then(|| (ALLOW_ORIGIN, "*".into())));
@@ -138,26 +137,6 @@ fn bundled(project: &Project, build: &str, settings: &str) -> Option<StaticFiles
         _ => files.doubt = Some(OWN_SERVER),
     }
     Some(files)
-}
-
-/// The code between `express()` and a plain `express.static(dir)`, unless it may affect those files.
-fn open_express_setup<'a>(code: &'a str, dir: &str) -> Option<&'a str> {
-    let name = regex::escape(dir).replace('/', "(?:/|`, *`)");
-    let serves = format!(r"\.use\(\s*express\.static\([^{{}};\n]*`[./]*{name}/?`\)\)");
-    let setup = find(&format!(r"\bexpress\(\)((?s:.*?)){serves}"), code)?;
-    let harmless = Pattern::new(concat!(
-        r"^\s*(`/(api|health)\w*[^*]|`/`,\s*(async *)?\(\w+, *\w+\)|cors\(\)\)",
-        r"|(express\.\w+|bodyParser\.\w+|compression|cookieParser|morgan)\([^()]*\)\))",
-    ));
-    let handlers = [".use(", ".all(", ".get(", ".route("];
-    let is_open = handlers
-        .iter()
-        .flat_map(|it| setup.split(*it).skip(1))
-        .all(|it| harmless.is_in(it.lines().next().unwrap_or_default()));
-    // A function that receives the app can add any middleware.
-    let app = find(r"(\w{1,40})(?:: *[\w.]+)? *= *express\(\)", code).unwrap_or("app");
-    let calls = setup.replace(&format!("createServer({app})"), "");
-    (is_open && !contains(&format!(r"[(,{{]\s*{app}\s*[,)}}]"), &calls)).then_some(setup)
 }
 
 fn rails(project: &Project, mut files: StaticFiles) -> StaticFiles {

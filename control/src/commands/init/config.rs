@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rung_bundle::build::Source;
 use rung_bundle::ignore::INCLUDE_GITIGNORE;
+use rung_compose::HTTPS_REDIRECT;
 
 use super::backlogs::Backlog;
 use super::project::{contains, find, is_virtual_environment};
@@ -186,8 +187,9 @@ impl Config {
                 format!("# Served by php-fpm.\n[web]\ndocument_root = {}", string(root))
             }
         });
+        let web = web.or_else(|| self.is_static_site().then(|| "[web]".to_owned()));
         let sticky = if self.sticky.is_some() { "\nsticky = true" } else { "" };
-        sections.extend(web.map(|section| section + sticky));
+        sections.extend(web.map(|section| format!("{section}{sticky}\n{HTTPS_REDIRECT}")));
         sections.extend(
             self.workers
                 .iter()

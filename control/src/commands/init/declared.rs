@@ -182,7 +182,7 @@ impl Repository<'_> {
         text.extend((!stage.name.is_empty()).then(|| format!("target = {}\n", quote(&stage.name))));
         let mut web = String::from_iter(stage.ports.first().map(|port| format!("port = {port}\n")));
         web.extend(config.sticky.map(|_| "sticky = true\n"));
-        text.extend((!web.is_empty()).then(|| format!("\n[web]\n{web}")));
+        text += &format!("\n[web]\n{web}{}\n", rung_compose::HTTPS_REDIRECT);
         let hashed =
             config.static_files.clone().filter(|it| !it.is_site && !it.immutable.is_empty());
         if let Some(mut files) = hashed {
