@@ -8,8 +8,8 @@ use super::ChangeOptions;
 pub enum CdnCommand {
     /// List the cached objects that served the most bytes without the app
     #[command(
-        after_help = "Load balancers cache the responses of apps with [cdn] in rung.toml. Edges cache\n\
-        the responses of all apps.\n\n\
+        after_help = "Load balancers cache the responses of apps with [cdn] in rung.toml. Of other apps,\n\
+        only immutable assets are cached.\n\n\
         Examples:\n  \
         ctl cdn top\n  \
         ctl cdn top -n 100 -o json"
@@ -37,7 +37,8 @@ pub enum CdnCommand {
     #[command(
         after_help = "An edge that is offline applies the purge before it serves again. A trailing *\n\
         in the URL matches any suffix. Apps tag responses with the Surrogate-Key or\n\
-        Cache-Tag header.\n\n\
+        Cache-Tag header. Purging the URL of a deleted [static] file also withdraws it\n\
+        from earlier releases.\n\n\
         Examples:\n  \
         ctl cdn purge https://photos.test/logo.png\n  \
         ctl cdn purge 'photos.test/albums/*'\n  \

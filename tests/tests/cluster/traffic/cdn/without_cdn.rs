@@ -46,6 +46,9 @@ fn guarded_pages_stay_private_and_declared_files_survive_deploys() {
         write_file(&folder, "rung.toml", &format!("{MANIFEST}{section}"));
         write_file(&folder, "app.py", APP);
         write_file(&folder, &format!("dist/{chunk}.js"), chunk);
+        write_file(&folder, "dist/board/minutes.html", "minutes");
+        write_file(&folder, "dist/board/.htaccess", "AuthType Basic\nRequire valid-user");
+        write_file(&folder, "dist/.htaccess", "<Files *.log>\nRequire all denied\n</Files>");
         cluster.ctl(&["deploy", folder.to_str().unwrap()]).expect(0);
     };
     let get = |port: u16, path: &str, options: &[&str]| {
@@ -74,6 +77,8 @@ fn guarded_pages_stay_private_and_declared_files_survive_deploys() {
     get(BALANCER, "/open?max-age=600", &[]);
     cluster.ctl(&["doctor"]).saying("club has no [cdn]");
     expect_chunk("first");
+    let is_withheld = |port: u16, path: &str| get(port, path, &[]).starts_with("HTTP/1.1 401");
+    assert!(is_withheld(BALANCER, "/static/board/minutes.html"));
     cluster.ctl(&["rollback", "club"]).expect(0);
     expect_chunk("second");
 }
