@@ -136,6 +136,15 @@ impl Exchanges {
         self.0.insert(name.to_owned(), Exchange { record, bindings });
     }
 
+    pub fn non_durable(&self) -> Vec<(String, ExchangeRecord)> {
+        let exchanges = self.0.iter().filter(|(_, exchange)| !exchange.record.durable);
+        exchanges.map(|(name, exchange)| (name.clone(), exchange.record.clone())).collect()
+    }
+
+    pub fn bindings(&self) -> Vec<Binding> {
+        self.0.iter().flat_map(|(name, exchange)| exchange.bindings(name)).collect()
+    }
+
     /// Whether there can be no further exchange.
     pub fn is_full(&self) -> bool {
         self.0.len() >= MOST
@@ -187,18 +196,8 @@ impl Exchanges {
     /// Removes an exchange with everything that is bound to it or that it is bound to.
     pub fn remove(&mut self, name: &str) -> Gone {
         let Some(exchange) = self.0.remove(name) else { return Gone::default() };
-        let binding = |(routing_key, bound): (String, Vec<_>)| {
-            bound.into_iter().map(move |(destination, arguments)| Binding {
-                source: name.to_owned(),
-                destination,
-                routing_key: routing_key.clone(),
-                arguments,
-            })
-        };
-        let mut gone = Gone {
-            exchanges: vec![name.to_owned()],
-            bindings: exchange.bindings.into_iter().flat_map(binding).collect(),
-        };
+        let mut gone =
+            Gone { exchanges: vec![name.to_owned()], bindings: exchange.bindings(name).collect() };
         gone.add(self.unbind_all(&Destination::Exchange(name.to_owned())));
         gone
     }
@@ -289,6 +288,17 @@ impl Gone {
 }
 
 impl Exchange {
+    fn bindings(&self, name: &str) -> impl Iterator<Item = Binding> {
+        self.bindings.iter().flat_map(move |(routing_key, bound)| {
+            bound.iter().map(move |(destination, arguments)| Binding {
+                source: name.to_owned(),
+                destination: destination.clone(),
+                routing_key: routing_key.clone(),
+                arguments: arguments.clone(),
+            })
+        })
+    }
+
     fn matching<'a>(
         &'a self,
         routing_key: &str,

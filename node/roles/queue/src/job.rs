@@ -1,9 +1,11 @@
 //! A job, and its place in the order of all jobs.
 
+use serde::{Deserialize, Serialize};
+
 use crate::link::Message;
 
 /// A message in a queue.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
     pub message: Message,
     /// When it came, in milliseconds since 1970.

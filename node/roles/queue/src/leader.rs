@@ -9,6 +9,7 @@
 mod declare;
 mod deliver;
 mod marks;
+mod memory;
 mod ordering;
 mod peek;
 mod publish;
@@ -83,6 +84,8 @@ pub(crate) struct Leader {
     turns: u64,
     /// Bytes of jobs that are in memory alone.
     pub in_memory: usize,
+    /// See [`FromBroker::Lineage`].
+    lineage: Option<u64>,
     /// Why publishing waits, if it does, and whether it is refused meanwhile.
     pub blocked: Option<(String, bool)>,
 }
@@ -152,6 +155,7 @@ impl Leader {
             patience: begins + PATIENCE,
             turns: 0,
             in_memory: 0,
+            lineage: None,
             blocked: None,
         };
         for (name, record) in loaded.exchanges {
@@ -177,6 +181,14 @@ impl Leader {
             let _ = leader.exchanges.bind(&binding);
         }
         leader.next_due(loaded.next_due);
+        if !loaded.memory.is_empty() {
+            match rmp_serde::from_slice(&loaded.memory) {
+                Ok(snapshot) => leader.inherit(snapshot),
+                Err(error) => {
+                    tracing::warn!(%error, "the non-durable queues were saved only in part")
+                }
+            }
+        }
         leader
     }
 

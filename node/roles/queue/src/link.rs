@@ -69,15 +69,15 @@ impl Link {
 /// Which job. It stays the same for as long as the job is in its queue, whoever leads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct JobId {
-    /// Zero for a job in the store; otherwise the epoch of the leader in whose memory it
-    /// is, and with whom it ends.
+    /// Zero for a job in the store; otherwise the epoch of the leader that delivered it
+    /// from memory.
     pub epoch: u64,
     /// Its place in the order of all jobs.
     pub place: i64,
 }
 
 impl JobId {
-    /// Whether another leader has it too.
+    /// Whether it survives a crash of the leader.
     pub fn is_durable(self) -> bool {
         self.epoch == 0
     }
@@ -115,9 +115,12 @@ pub struct Hello {
     pub session: [u8; 16],
     /// The process that the client is, if it said so.
     pub instance: Option<InstanceId>,
-    /// The durable jobs that were delivered to the client and of which no settlement was
+    /// The jobs that were delivered to the client and of which no settlement was
     /// [`FromBroker::Settled`].
     pub held: Vec<Held>,
+    /// The first [`FromBroker::Lineage`] that the session received.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<u64>,
 }
 
 /// A job in the hands of a client.
@@ -266,6 +269,11 @@ pub enum FromBroker {
     /// The response to [`ToBroker::Goodbye`]: the session's exclusive queues are deleted. Brokers
     /// before format 8 do not send it, and their sessions have stopped reading by then.
     Closed,
+    /// The session uses a non-durable queue that is neither exclusive nor auto-delete. The number
+    /// identifies the contents of such queues: a handover preserves it, and a crash does not.
+    Lineage(u64),
+    /// The lineage in [`Hello`] has ended, so the client must be disconnected.
+    QueuesLost,
 }
 
 /// A job as it is delivered.

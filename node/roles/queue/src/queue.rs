@@ -135,7 +135,7 @@ impl Queue {
         }
     }
 
-    /// One that ends with this leader.
+    /// One that is lost if this leader crashes.
     pub fn in_memory(
         name: String,
         (auto_delete, owner): (bool, Option<SessionId>),

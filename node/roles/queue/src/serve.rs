@@ -5,15 +5,17 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use rung_runtime::TaskSet;
 use rung_shard::{
-    Cancel, CopyState, FileUsage, Length, ReadLevel, Shard, ShardError, Turn, Verdict,
+    Cancel, CopyState, FileUsage, Length, ReadLevel, Shard, ShardError, Tenant, Turn, Verdict,
 };
 use rung_sql::Executor;
 use tokio::sync::{mpsc, watch};
@@ -41,6 +43,8 @@ const MAX_READS: usize = 32;
 /// No more is taken from sessions while a batch has so many operations, or bytes.
 const BATCH: usize = 8_192;
 const BATCH_BYTES: usize = 8 << 20;
+/// The part of a snapshot that one transaction writes.
+const SNAPSHOT_PART_BYTES: usize = 4 << 20;
 /// A write with so few operations is executed at once where nothing else is written.
 const FEW: usize = 32;
 /// Figures, and what is left of memory and disk, are looked at so long after a change.
@@ -66,8 +70,8 @@ enum Found {
     Dying(Vec<Dying>, Vec<Option<Job>>),
 }
 
-/// Leads the queues until the copy is not the primary of this epoch any more, or a write
-/// fails. Then nobody may rely on what is in memory.
+/// Leads the queues until the copy is not the primary of this epoch any more, a write fails,
+/// or a handover has ended. Then nobody may rely on what is in memory.
 ///
 /// # Errors
 /// What failed.
@@ -79,6 +83,10 @@ pub(crate) async fn lead(
     status: &watch::Sender<BrokerStatus>,
 ) -> Result<(), ShardError> {
     let mut state = shard.state();
+    let tenant = shard.tenant().await;
+    if *state.borrow() != (CopyState::Primary { epoch }) {
+        return Ok(());
+    }
     let (events, heard) = mpsc::channel(64);
     let replacements = shard.replacements();
     let mut replaced = replacements.clone();
@@ -99,7 +107,7 @@ pub(crate) async fn lead(
     };
     status.send_replace(leader.status());
     let done = tokio::select! {
-        done = led.serve(&mut leader, status) => done,
+        done = led.run(&mut leader, status, tenant) => done,
         _ = state.wait_for(|state| *state != CopyState::Primary { epoch }) => Ok(()),
         _ = replaced.changed() => Ok(()),
     };
@@ -143,11 +151,51 @@ struct Led<'a> {
 }
 
 impl Led<'_> {
+    /// Serves until a handover or a shutdown begins, and saves the leader's memory for the next
+    /// term. Sessions then wait on their links until it is known where that term runs.
+    async fn run(
+        &mut self,
+        leader: &mut Leader,
+        status: &watch::Sender<BrokerStatus>,
+        mut tenant: Tenant,
+    ) -> Result<(), ShardError> {
+        self.serve(leader, status, &mut tenant).await?;
+        let mut batch = leader.take_batch();
+        let ops = Arc::new(std::mem::take(&mut batch.ops));
+        leader.settled(batch, &ops, self.write(Arc::clone(&ops)).await?);
+        let encoded = leader.snapshot().map(|it| rmp_serde::to_vec_named(&it)).transpose();
+        let encoded = encoded.map_err(|error| ShardError::Failed(error.to_string()))?;
+        for part in encoded.unwrap_or_default().chunks(SNAPSHOT_PART_BYTES) {
+            self.write(Arc::new(vec![Op::SaveMemory(Bytes::copy_from_slice(part))])).await?;
+        }
+        let mut ended = pin!(tenant.leave());
+        loop {
+            tokio::select! {
+                () = &mut ended => return Ok(()),
+                // Confirms are still sent. Sessions repeat their requests in the next term.
+                event = self.heard.recv() => if let Some(Event::Room { link, session }) = event {
+                    leader.has_room(session, link);
+                },
+            }
+        }
+    }
+
+    fn write(
+        &self,
+        ops: Arc<Vec<Op>>,
+    ) -> impl Future<Output = Result<Outcome, ShardError>> + use<> {
+        let format = self.config.format.load(Ordering::Relaxed);
+        write(self.shard.clone(), self.replacements.clone(), ops, format)
+    }
+
+    /// Returns `Ok` when the tenant is evicted and no write is in flight.
     async fn serve(
         &mut self,
         leader: &mut Leader,
         status: &watch::Sender<BrokerStatus>,
+        tenant: &mut Tenant,
     ) -> Result<(), ShardError> {
+        let mut evicted = pin!(tenant.evicted());
         let mut writes = FuturesOrdered::new();
         let mut written: VecDeque<(Batch, Arc<Vec<Op>>)> = VecDeque::new();
         let mut reads = FuturesUnordered::new();
@@ -161,18 +209,14 @@ impl Led<'_> {
             if writes.len() < IN_FLIGHT && !leader.batch.is_empty() {
                 let mut batch = leader.take_batch();
                 let ops = Arc::new(std::mem::take(&mut batch.ops));
-                writes.push_back(write(
-                    self.shard.clone(),
-                    self.replacements.clone(),
-                    Arc::clone(&ops),
-                    self.config.format.load(Ordering::Relaxed),
-                ));
+                writes.push_back(self.write(Arc::clone(&ops)));
                 written.push_back((batch, ops));
             }
             let has_room = leader.batch.ops.len() < BATCH && leader.batch.bytes < BATCH_BYTES;
             let next = [leader.next_timer(), self.look].into_iter().flatten().min();
             tokio::select! {
                 biased;
+                () = &mut evicted => break,
                 Some(outcome) = writes.next(), if !writes.is_empty() => {
                     if let Some((batch, ops)) = written.pop_front() {
                         leader.settled(batch, &ops, outcome?);
@@ -195,6 +239,10 @@ impl Led<'_> {
             }
             self.look_around(leader, status);
         }
+        while let Some((outcome, (batch, ops))) = writes.next().await.zip(written.pop_front()) {
+            leader.settled(batch, &ops, outcome?);
+        }
+        Ok(())
     }
 
     fn hear(&self, leader: &mut Leader, event: Event) {

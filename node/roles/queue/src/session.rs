@@ -12,7 +12,7 @@ use crate::outbox::Outbox;
 /// Drawn by the session.
 pub(crate) type SessionId = u128;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Session {
     pub instance: Option<InstanceId>,
     /// Nothing while it is waited for, after its link broke.
@@ -36,6 +36,8 @@ pub(crate) struct Session {
     /// Queues with a pending requeue of this session, and its batch. The session gets no job from
     /// them until then, so later jobs do not overtake the requeued one.
     pub requeuing: HashMap<u32, u64>,
+    /// Whether [`FromBroker::Lineage`] was sent on its link.
+    pub knows_lineage: bool,
 }
 
 #[derive(Debug)]
@@ -72,23 +74,6 @@ pub(crate) struct Hand {
 }
 
 impl Session {
-    pub fn new(instance: Option<InstanceId>, outbox: Outbox) -> Self {
-        Self {
-            instance,
-            outbox: Some(outbox),
-            consumers: HashMap::new(),
-            channels: HashMap::new(),
-            hands: HashMap::new(),
-            left: BTreeSet::new(),
-            delivers: true,
-            deferred: VecDeque::new(),
-            barrier: 0,
-            wrote_in: 0,
-            dying_until: 0,
-            requeuing: HashMap::new(),
-        }
-    }
-
     /// Tells it something, if it is there.
     pub fn say(&mut self, message: FromBroker) {
         if let Some(outbox) = &mut self.outbox {

@@ -43,6 +43,7 @@ const TABLES: &str = "
     CREATE INDEX IF NOT EXISTS later_queue ON later(queue);
     CREATE TABLE IF NOT EXISTS keys(
         queue INTEGER, key TEXT, PRIMARY KEY (queue, key)) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS memory(part BLOB);
     CREATE TABLE IF NOT EXISTS sequence(next INTEGER);
     INSERT INTO sequence SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM sequence)";
 
@@ -122,6 +123,8 @@ pub(crate) enum Op {
     },
     PutBinding(Binding),
     DropBinding(Binding),
+    /// Appends to the encoded snapshot of the leader's memory.
+    SaveMemory(Bytes),
     /// Numbers of jobs below this one are taken.
     Reserve {
         next: u64,
@@ -186,6 +189,8 @@ pub(crate) struct Loaded {
     /// Jobs below this sequence number may have been delivered, whatever the marks say.
     pub untracked_below: u64,
     pub next_due: Option<i64>,
+    /// The predecessor's snapshot. Loading deletes it, because it is outdated from then on.
+    pub memory: Vec<u8>,
 }
 
 /// What a new leader begins with. Makes the tables if there are none.
@@ -215,7 +220,15 @@ pub(crate) fn load(connection: &Connection) -> Result<Loaded> {
         sequence,
         untracked_below,
         next_due: next_due(connection)?,
+        memory: take_memory(connection)?,
     })
+}
+
+fn take_memory(connection: &Connection) -> Result<Vec<u8>> {
+    let mut statement = connection.prepare("SELECT part FROM memory ORDER BY rowid")?;
+    let parts = statement.query_map([], |row| row.get(0))?.collect::<Result<Vec<Vec<u8>>>>()?;
+    connection.execute_batch("DELETE FROM memory")?;
+    Ok(parts.concat())
 }
 
 /// Marks all job numbers below `next` as taken.

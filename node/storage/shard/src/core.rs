@@ -26,6 +26,7 @@ use crate::outbox::Outbox;
 use crate::readers::Readers;
 use crate::scrub::Scrubbed;
 use crate::status::{CopyState, Stop};
+use crate::tenancy::Tenancy;
 use crate::token::Token;
 use crate::turn::Meter;
 use crate::write_lock::WriteLock;
@@ -55,6 +56,7 @@ pub(crate) struct Core {
     pub state: watch::Sender<CopyState>,
     /// Counts the calls of [`crate::Shard::replace`].
     pub replacements: watch::Sender<u64>,
+    pub tenancy: Tenancy,
     pub readers: Arc<Readers>,
     pub outbox: Outbox,
     pub unconfirmed: OnceLock<mpsc::Sender<Unconfirmed>>,
@@ -166,6 +168,7 @@ impl Core {
             settled: watch::Sender::new(token_of(&config, &position)),
             state: watch::Sender::new(desk.state.clone()),
             replacements: watch::Sender::new(0),
+            tenancy: Tenancy::default(),
             desk: Mutex::new(desk),
             outbox: Outbox::default(),
             unconfirmed: OnceLock::new(),

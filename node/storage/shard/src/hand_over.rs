@@ -16,6 +16,8 @@ use crate::status::CopyState;
 const CLOSE: u64 = 64;
 /// The attempt is given up after this, on top of the time that open transactions have to end.
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long tenants may take to save their state, and the other replica to receive it.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Between two looks at whether the writer rests.
 const LOOK: Duration = Duration::from_millis(1);
 
@@ -48,13 +50,20 @@ pub(crate) async fn hand_over(
     to: NodeId,
     deadline: Duration,
 ) -> Result<(), HandOverError> {
-    let until = Instant::now() + deadline;
+    let mut until = Instant::now() + deadline;
     let epoch = check(core, group, to)?;
     if to == core.config.node {
         return Ok(());
     }
     // Nobody waits yet: it may take long.
     catch_up(group, to, CLOSE, until).await?;
+    let saved_by = Instant::now() + SAVE_TIMEOUT;
+    let eviction = timeout_at(saved_by.into(), core.tenancy.evict()).await;
+    let eviction = eviction.map_err(|_| HandOverError::TimedOut(to))?;
+    if eviction.had_tenant {
+        catch_up(group, to, 0, saved_by).await?;
+        until = Instant::now() + deadline;
+    }
     let pause = Pause::begin(core)?;
     let began = Instant::now();
     let until = until.min(began + core.config.limits.hand_over_patience + PAUSE);

@@ -26,6 +26,7 @@ use crate::machine::Machine;
 use crate::read::{ReadLevel, ReadTransaction, read_once};
 use crate::status::{CopyState, ShardStatus, Stop};
 use crate::steps::{Claim, Steps};
+use crate::tenancy::{Eviction, Tenant};
 use crate::token::Token;
 use crate::turn::{Length, Turn};
 use crate::writer::Writer;
@@ -562,6 +563,17 @@ impl Shard {
     /// See [`HandOverError`].
     pub async fn hand_over(&self, to: NodeId, deadline: Duration) -> Result<(), HandOverError> {
         hand_over::hand_over(&self.0.core, &self.0.group, to, deadline).await
+    }
+
+    /// Registers a task whose in-memory state must be saved before a handover. Waits while one is
+    /// in progress.
+    pub async fn tenant(&self) -> Tenant {
+        self.0.core.tenancy.enter().await
+    }
+
+    /// Has the tenants save their state, as a handover does, and waits for them.
+    pub async fn evict_tenants(&self) -> Eviction {
+        self.0.core.tenancy.evict().await
     }
 }
 

@@ -3,6 +3,9 @@
 use std::fs;
 use std::time::Instant;
 
+use lapin::options::{BasicPublishOptions, QueueDeclareOptions};
+use lapin::types::FieldTable;
+use lapin::{BasicProperties, Connection, ConnectionProperties};
 use rung_test_support::{size, skipped};
 use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
@@ -63,6 +66,37 @@ fn a_replay_finds_every_dead_letter_that_was_just_listed() {
     client.env("CTL", cluster.program("ctl")).env("RUNG_DATA", cluster.data("n1"));
     client.env("QUEUE_URL", cluster.queue_url("n1", APP));
     rung_tests::run(&mut client, SOON).expect(0);
+}
+
+/// Declares the non-durable queue `mail`, publishes to it, and returns its previous length.
+fn add_mail(cluster: &Cluster, node: &str) -> u32 {
+    let url = cluster.queue_url(node, APP);
+    let add = async {
+        let connection = Connection::connect(&url, ConnectionProperties::default()).await?;
+        let channel = connection.create_channel().await?;
+        let (options, table) = (QueueDeclareOptions::default(), FieldTable::default());
+        let queue = channel.queue_declare("mail".into(), options, table).await?;
+        let (options, properties) = (BasicPublishOptions::default(), BasicProperties::default());
+        channel.basic_publish("".into(), "mail".into(), options, b"job", properties).await?;
+        connection.close(200, "".into()).await?;
+        Ok::<_, lapin::Error>(queue.message_count())
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(add).unwrap()
+}
+
+// test: slice
+#[test]
+fn a_non_durable_queue_survives_a_promotion_and_the_stop_of_its_leader() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    cluster.deploy_hello(&Hello { web: "\n[queue]", instances: 1, ..Hello::default() });
+    assert_eq!(add_mail(&cluster, "n1"), 0);
+    let target = if cluster.queue_leader(APP, &[]) == "n2" { "n3" } else { "n2" };
+    until("the replica is promoted", SOON, || {
+        (cluster.ctl(&["promote", target, "--database", "queue/hello"]).code == 0).then_some(())
+    });
+    assert_eq!(add_mail(&cluster, "n1"), 1);
+    cluster.stop(target);
+    assert_eq!(add_mail(&cluster, "n1"), 2);
 }
 
 /// Publishes jobs one at a time.

@@ -18,6 +18,9 @@ use crate::brokers::app_of;
 use crate::tell::Told;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the brokers may take to save their non-durable queues when the node stops.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum BrokerSetMessage {
     StoresChanged,
@@ -41,14 +44,14 @@ struct Member {
     /// An index into the pool of broker threads.
     thread: usize,
     /// Stops the broker when dropped. A successor for the same app starts only after that.
-    _actor: Child,
+    actor: Child,
     /// Jobs that were published or finished, as of the last report.
     jobs: u64,
     activity: Option<ActivityGuard>,
 }
 
 impl Member {
-    /// A handover redelivers unacknowledged and unconfirmed jobs, and empties non-durable queues.
+    /// A handover repeats unconfirmed jobs, and pauses while it copies non-durable queues.
     fn track_activity(&mut self) {
         let (status, activity) = (self.broker.status(), self.shard.activity());
         let queues = &status.borrow().queues;
@@ -95,7 +98,17 @@ impl Actor for BrokerSet {
     }
 
     async fn stopping(&mut self, _: &Context<BrokerSetMessage>) {
-        self.members.clear();
+        let members = std::mem::take(&mut self.members).into_values();
+        let stops = members.map(|Member { shard, actor, .. }| {
+            rung_runtime::spawn(async move {
+                // Held until the broker has stopped, or it would load the saved queues again.
+                let _eviction = tokio::time::timeout(SAVE_TIMEOUT, shard.evict_tenants()).await;
+                actor.stop(STOP_TIMEOUT).await;
+            })
+        });
+        for stop in Vec::from_iter(stops) {
+            let _ = stop.await;
+        }
         self.publish();
         self.role.host.soft.update(|mine| mine.queues.clear());
     }
@@ -125,7 +138,7 @@ impl BrokerSet {
         let (thread, runtime) = self.role.brokers.least_used_thread(&used);
         let (broker, actor) = Broker::supervised(app, shard.clone(), config, runtime.clone());
         cx.watch(broker.status(), || BrokerSetMessage::BrokerStatusChanged);
-        Member { shard, broker, thread, _actor: cx.child(actor), jobs: 0, activity: None }
+        Member { shard, broker, thread, actor: cx.child(actor), jobs: 0, activity: None }
     }
 
     fn publish(&self) {

@@ -91,6 +91,8 @@ pub struct Session {
     /// Until then it may.
     restore_until: Option<Instant>,
     has_had_link: bool,
+    /// See [`rung_queue::link::FromBroker::Lineage`].
+    lineage: Option<u64>,
     /// Why publishing waits.
     blocked: Option<String>,
     has_published: bool,
@@ -139,6 +141,7 @@ impl Session {
             again: Vec::new(),
             restore_until: None,
             has_had_link: false,
+            lineage: None,
             blocked: None,
             has_published: false,
             has_told_blocked: false,
@@ -400,8 +403,9 @@ impl Session {
         self.log.begin_again();
         self.again.retain(|(_, again)| matches!(again, Again::Publish(_)));
         let in_hand = self.channels.values().flat_map(Channel::unsettled);
-        let held = in_hand.chain(self.log.held()).filter(|held| held.job.is_durable()).collect();
-        let hello = Hello { session: self.setup.id, instance: self.setup.instance, held };
+        let held = in_hand.chain(self.log.held()).collect();
+        let Setup { id: session, instance, .. } = self.setup;
+        let hello = Hello { session, instance, held, lineage: self.lineage };
         self.prelude = VecDeque::from([ToBroker::Hello(hello)]);
         if self.is_on_hold {
             self.prelude.push_back(ToBroker::Deliver(false));

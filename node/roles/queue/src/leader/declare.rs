@@ -116,6 +116,7 @@ impl Leader {
         self.names.insert(name, number);
         self.queues.insert(number, queue);
         self.expires_unless_used(number);
+        self.note_use(id, number);
         Ok(Some(answer))
     }
 

@@ -12,8 +12,14 @@ const JOBS: usize = 100;
 const BYTES: usize = 1 << 20;
 
 impl Leader {
-    pub(super) fn peek(&self, id: SessionId, name: &str, most: usize) -> Result<Answer, Refusal> {
-        let queue = self.queues.get(&self.own_queue(id, name)?);
+    pub(super) fn peek(
+        &mut self,
+        id: SessionId,
+        name: &str,
+        most: usize,
+    ) -> Result<Answer, Refusal> {
+        let number = self.own_queue(id, name)?;
+        let queue = self.queues.get(&number);
         let mut bytes = 0;
         let jobs = queue.into_iter().flat_map(|queue| queue.window.iter());
         let jobs = jobs.map(|job| waiting(job)).take(most.min(JOBS)).take_while(|job| {

@@ -53,6 +53,7 @@ impl Leader {
         let (full, queues): (Vec<u32>, Vec<u32>) =
             queues.into_iter().partition(|queue| self.refuses(*queue, size));
         let is_stored = queues.iter().any(|queue| self.is_durable(*queue));
+        queues.iter().for_each(|queue| self.note_use(session, *queue));
         self.put(&message, &options, repeated, &queues);
         for queue in &full {
             let overflow = self.queues.get(queue).map(|queue| queue.options.overflow);

@@ -16,10 +16,16 @@ impl Leader {
     pub fn open(&mut self, hello: Hello, outbox: Outbox) {
         let id = SessionId::from_be_bytes(hello.session);
         self.end_consumers(id);
-        let mut session = match self.sessions.remove(&id) {
-            Some(known) => Session { outbox: Some(outbox), delivers: true, ..known },
-            None => Session::new(hello.instance, outbox),
+        let mut session = Session {
+            instance: hello.instance,
+            outbox: Some(outbox),
+            delivers: true,
+            knows_lineage: false,
+            ..self.sessions.remove(&id).unwrap_or_default()
         };
+        if hello.lineage.is_some() && hello.lineage != self.lineage {
+            session.say(FromBroker::QueuesLost);
+        }
         session.channels.clear();
         // The session repeats all unanswered requests on the new link.
         session.deferred.clear();

@@ -109,13 +109,14 @@ impl Leader {
     }
 
     /// The number of a queue that a session may use.
-    pub(super) fn own_queue(&self, id: SessionId, name: &str) -> Result<u32, Refusal> {
+    pub(super) fn own_queue(&mut self, id: SessionId, name: &str) -> Result<u32, Refusal> {
         let number = *self.names.get(name).ok_or_else(|| no_queue(name))?;
         let owner = self.queues.get(&number).and_then(|queue| queue.owner);
         if owner.is_some_and(|owner| owner != id) {
             let text = format!("the queue \"{name}\" is exclusive to another connection");
             return Err(refusal(405, text));
         }
+        self.note_use(id, number);
         Ok(number)
     }
 

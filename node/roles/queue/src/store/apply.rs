@@ -90,6 +90,9 @@ impl Outcome {
             Op::DropBinding(binding) => {
                 execute(connection, "DELETE FROM bindings WHERE record = ?1", [encode(binding)?])?;
             }
+            Op::SaveMemory(part) => {
+                execute(connection, "INSERT INTO memory VALUES (?1)", [&part[..]])?;
+            }
             Op::Reserve { next } => reserve(connection, *next)?,
         }
         Ok(())

@@ -128,7 +128,7 @@ impl Worker {
     /// Works over one link until that ends.
     async fn work(mut self, mut link: Link) -> Self {
         let held = self.held.keys().map(|job| Held { job: *job, consumer: Some(1) }).collect();
-        let hello = Hello { session: [self.session; 16], instance: None, held };
+        let hello = Hello { session: [self.session; 16], held, ..Hello::default() };
         let question = consumption("jobs", 1, 5);
         let mut words = vec![ToBroker::Hello(hello), ToBroker::Call { call: 1, question }];
         words.extend(self.unsettled.iter().map(|(number, job)| done(*number, *job)));

@@ -50,7 +50,7 @@ async fn a_new_leader_leaves_jobs_to_those_who_hold_them() {
     let mut other = Client::connect(node.broker(), 2).await;
     other.consume("jobs", 1, 0).await;
     let held = Held { job: held.job, consumer: Some(7) };
-    let hello = Hello { session: [1; 16], instance: None, held: vec![held] };
+    let hello = Hello { session: [1; 16], held: vec![held], ..Hello::default() };
     let mut client = Client::connect_as(node.broker(), hello).await;
     // A new message need not wait.
     other.queue("new", &[]).await;

@@ -110,7 +110,7 @@ async fn a_queue_that_deletes_itself_waits_for_a_client_whose_link_breaks() {
     let one = client.delivery().await;
     drop(client);
     let held = vec![Held { job: one.job, consumer: Some(1) }];
-    let hello = Hello { session: [1; 16], instance: None, held };
+    let hello = Hello { session: [1; 16], held, ..Hello::default() };
     let mut client = Client::connect_as(node.broker(), hello).await;
     client.consume("mine", 1, 1).await;
     client.settle(&[one.job], Settlement::Done).await;

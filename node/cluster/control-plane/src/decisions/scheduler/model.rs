@@ -401,14 +401,15 @@ impl<'a, 'c> Pool<'a, 'c> {
         let (state, view) = (cluster.state, cluster.view);
         let mut shards = cluster.shards.remove(&role)?;
         // A queue under load is never idle. Its handover redelivers jobs, but closes no session.
-        // It would lose the jobs of non-durable queues.
+        // Before format 22, it would lose the jobs of non-durable queues.
         if role == Role::Queue && is_awaited(Some(role), state) {
             for shard in &mut shards {
                 let leader = shard.primary.and_then(|(node, _)| view.soft.get(&node));
                 let mut queues = leader.into_iter().flat_map(|soft| &soft.queues);
-                shard.is_busy &= queues.any(|it| {
-                    it.transient && it.ready + it.unacked > 0 && it.app == shard.store.owner()
-                });
+                shard.is_busy &= state.format < 22
+                    && queues.any(|it| {
+                        it.transient && it.ready + it.unacked > 0 && it.app == shard.store.owner()
+                    });
             }
         }
         let scales = scales(&cluster.nodes, &shards, |host| match role {

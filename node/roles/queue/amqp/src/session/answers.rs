@@ -8,7 +8,7 @@ use rung_queue::link::{self, Answer, Delivery, Destination, FromBroker, Held, Qu
 use super::log::{Asker, ChannelKey, RESTORING};
 use super::publishing::{tell, traced};
 use super::{Again, Session};
-use crate::wire::{Refusal, short};
+use crate::wire::{CONNECTION_FORCED, Refusal, short};
 
 impl Session {
     /// Takes a word of the broker. [`FromBroker::NotLeader`] is the link's business.
@@ -47,6 +47,12 @@ impl Session {
             FromBroker::Settled { number } => self.log.settled(number),
             FromBroker::Blocked { why } => self.block(Some(why)),
             FromBroker::Unblocked => self.block(None),
+            FromBroker::Lineage(lineage) => self.lineage = self.lineage.or(Some(lineage)),
+            FromBroker::QueuesLost => {
+                let why = "the broker failed, and its non-durable queues were lost; reconnect and \
+                           declare them again";
+                return Err(Refusal::new(CONNECTION_FORCED, why));
+            }
             FromBroker::NotLeader { .. } | FromBroker::Closed => {}
         }
         Ok(())

@@ -221,16 +221,11 @@ impl Log {
         }
         self.next = self.first;
         for entry in &mut self.entries {
-            match entry {
-                // Jobs in the memory of the former leader are gone with it.
-                Entry::Settle { jobs, .. } => jobs.retain(|held| held.job.is_durable()),
-                // Every link begins with the consumers that there are.
-                Entry::Ask { question, asker: Asker::Session }
-                    if matches!(**question, Question::Consume { .. }) =>
-                {
-                    *entry = Entry::Done;
-                }
-                _ => {}
+            // Every link begins with the consumers that there are.
+            if let Entry::Ask { question, asker: Asker::Session } = entry
+                && matches!(**question, Question::Consume { .. })
+            {
+                *entry = Entry::Done;
             }
         }
     }

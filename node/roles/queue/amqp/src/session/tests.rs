@@ -123,7 +123,7 @@ fn a_new_leader_hears_who_holds_what_then_what_died_then_what_has_no_answer() {
     let mut words = words(&mut session).into_iter();
     let Some(ToBroker::Hello(hello)) = words.next() else { panic!() };
     let held: Vec<JobId> = hello.held.iter().map(|held| held.job).collect();
-    assert_eq!(held, [job(1), job(3), job(2)]);
+    assert_eq!(held, [job(1), job(3), JobId { epoch: 5, place: 4 }, job(2)]);
     let question = |word| match word {
         Some(ToBroker::Call { question, .. }) => question,
         word => panic!("{word:?}"),

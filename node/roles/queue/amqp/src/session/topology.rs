@@ -1,4 +1,4 @@
-//! What a session declared and a leader keeps in memory alone. It dies with the leader,
+//! What a session declared and a leader keeps in memory alone. A crash loses it,
 //! and the session declares it again to the next one.
 
 use std::collections::BTreeMap;

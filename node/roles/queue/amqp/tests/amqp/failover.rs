@@ -151,8 +151,8 @@ fn another_session_finds_its_consumer_again_when_the_queue_is_back() {
     let (owning, mut consumer) = cluster.run(async {
         let (owner, reader) = (connect(&node.url()).await, connect(&node.url()).await);
         let owning = owner.create_channel().await.unwrap();
-        let (options, table) = (QueueDeclareOptions::default(), FieldTable::default());
-        owning.queue_declare("shared".into(), options, table).await.unwrap();
+        let options = QueueDeclareOptions { auto_delete: true, ..Default::default() };
+        owning.queue_declare("shared".into(), options, FieldTable::default()).await.unwrap();
         let reading = reader.create_channel().await.unwrap();
         (owning, consume(&reading, "shared", "reader").await)
     });

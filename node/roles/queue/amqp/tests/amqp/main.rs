@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod extensions;
 mod failover;
+mod non_durable;
 mod oracle;
 mod programs;
 mod protocol;
