@@ -94,6 +94,7 @@ impl Node {
     /// out while it serves its last requests.
     pub async fn leave(&self, roles: RoleActors) {
         join_all(self.roles.iter().map(|role| role.drain())).await;
+        join_all(self.roles.iter().map(|role| role.retire())).await;
         // Most of them watch the members.
         self.host.actors.wind_down();
         self.host.membership.leave().await;

@@ -136,6 +136,11 @@ pub trait NodeRole: Send + Sync + 'static {
     fn drain(&self) -> BoxFuture<'_, ()> {
         std::future::ready(()).boxed()
     }
+
+    /// The node's apps have stopped: replicates what only this node has, while it is still a member.
+    fn retire(&self) -> BoxFuture<'_, ()> {
+        std::future::ready(()).boxed()
+    }
 }
 
 /// Whether a role stays on this node; see [`NodeRole::announce`].
