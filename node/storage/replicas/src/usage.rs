@@ -28,8 +28,8 @@ const MIN_STEP_BYTES: u64 = 64 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Measurement {
     pub bytes: u64,
-    /// Whether a handover closes every session, whatever its state.
-    pub closes_sessions: bool,
+    /// Whether a handover closes every session, whatever its state, or rewrites unlogged tables.
+    pub is_costly_to_move: bool,
 }
 
 /// The use of PostgreSQL databases, whose replicas and sessions the role `db` manages.
@@ -136,7 +136,7 @@ impl Reporter {
             let replica = replica.clone();
             cx.pipe(async move {
                 let result = match storage.data_bytes(replica.group).await {
-                    Some(bytes) => Some(Measurement { bytes, closes_sessions: false }),
+                    Some(bytes) => Some(Measurement { bytes, is_costly_to_move: false }),
                     None => postgres.measure(&replica).await,
                 };
                 Message::Measured(replica.group, result.map(|it| (version, it)))
@@ -154,7 +154,7 @@ impl Reporter {
             mine.buckets.iter().map(|it| (&*it.app, it.blob_bytes)).collect();
         let report = |replica: &CopyStatus| {
             let result = self.samples.get(&replica.group).and_then(|it| it.result);
-            let Measurement { bytes, closes_sessions } = result.unzip().1.unwrap_or_default();
+            let Measurement { bytes, is_costly_to_move } = result.unzip().1.unwrap_or_default();
             let store = state.databases.get(&replica.database);
             let bucket = store.filter(|it| it.kind == StoreKind::Files);
             let blobs = bucket.and_then(|it| blobs.get(it.owner()).copied()).unwrap_or(0);
@@ -164,7 +164,7 @@ impl Reporter {
                     || state.databases.contains_key(&staged_name(&replica.database))
             };
             let busy = replica.kind == CopyKind::Primary
-                && (closes_sessions
+                && (is_costly_to_move
                     || self.has_busy_clients(replica, view.as_ref())
                     || is_restoring());
             let write_rate = self.samples.get(&replica.group).map_or(0, |it| it.write_rate);

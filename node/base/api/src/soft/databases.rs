@@ -145,6 +145,17 @@ pub struct PostgresServer {
     /// Absent while the server is not serving.
     #[serde(default)]
     pub settings: Option<LoadedSettings>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub immovable: Option<ImmovableTables>,
+}
+
+/// The unlogged tables of a primary that a switchover would empty.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ImmovableTables {
+    /// The largest ones.
+    pub names: Vec<String>,
+    /// The node is stopping, and the replicas should wait for it instead of failing over.
+    pub restarts_in_place: bool,
 }
 
 /// How far a PostgreSQL server has applied the settings of `ctl db set`.

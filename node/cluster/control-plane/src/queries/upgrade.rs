@@ -7,6 +7,7 @@ use rung_api::soft::CopyKind;
 use rung_api::{Binary, StepState, UpgradePhase};
 use rung_proto::{GroupId, NodeId, OperationId, Role};
 
+use crate::queries::databases::postgres::immovable_tables;
 use crate::queries::view::View;
 use crate::state::operation::{OperationRecord, StepRecord, Work};
 use crate::state::upgrade::{KIND, UpgradeTask};
@@ -105,7 +106,8 @@ pub fn preferred_primary(shard: &ShardRecord, state: &State, view: &View) -> Opt
     })
 }
 
-/// The replica that can take over if `node` is the primary, preferably a near one.
+/// The replica that can take over if `node` is the primary, preferably a near one. A primary
+/// whose unlogged tables cannot move has none, and restarts in place.
 pub(crate) fn successor(
     group: GroupId,
     node: NodeId,
@@ -113,6 +115,9 @@ pub(crate) fn successor(
     view: &View,
 ) -> Option<NodeId> {
     let (_, primary) = view.primary(group).filter(|(primary, _)| *primary == node)?;
+    if immovable_tables(group, view).is_some() {
+        return None;
+    }
     let dc = |id: &NodeId| state.nodes.get(id).map(|record| record.dc.as_str());
     let can_lead = |id: &NodeId| {
         view.is_current(*id, group)

@@ -383,7 +383,12 @@ fn report(
                 error: None,
             });
             let major = store.postgres.major.unwrap_or(soft.postgres[0]);
-            soft.postgres_servers.push(PostgresServer { group: id, major, settings });
+            soft.postgres_servers.push(PostgresServer {
+                group: id,
+                major,
+                settings,
+                immovable: None,
+            });
         }
         StoreKind::Files => soft.buckets.push(BucketStatus {
             app: store.owner().to_owned(),

@@ -135,6 +135,8 @@ pub enum Effect {
     OutdatesBuild,
     /// This step replaces data, so the operation cannot be rolled back once it has begun.
     ReplacesData,
+    /// The operator has accepted that a move of a primary empties unlogged tables.
+    MayEmptyUnloggedTables,
 }
 
 /// Operations from before this format record an [`Effect`] only as one of the suffixes below.
@@ -185,7 +187,7 @@ impl NewOperation {
         match effect {
             Effect::AcceptsDataLoss => self.summary.push_str(DATA_LOSS_SUFFIX),
             Effect::OutdatesBuild => self.result.push_str(BUILD_SUFFIX),
-            Effect::ReplacesData => {}
+            Effect::ReplacesData | Effect::MayEmptyUnloggedTables => {}
         }
         if let Some(step) = self.steps.last_mut().filter(|_| format >= EFFECT_FORMAT) {
             step.effect = Some(effect);
@@ -240,7 +242,7 @@ impl OperationRecord {
             (Some(stored), _) => stored == effect,
             (None, Effect::AcceptsDataLoss) => self.summary.ends_with(DATA_LOSS_SUFFIX),
             (None, Effect::OutdatesBuild) => self.result.ends_with(BUILD_SUFFIX),
-            (None, Effect::ReplacesData) => false,
+            (None, Effect::ReplacesData | Effect::MayEmptyUnloggedTables) => false,
         }
     }
 

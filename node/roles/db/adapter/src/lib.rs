@@ -147,6 +147,10 @@ impl NodeRole for DbRole {
         actors.map(|actor| actor.role(Role::Db)).into_iter().chain(observers).collect()
     }
 
+    fn retire(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.postgres.retire())
+    }
+
     fn request(&self, request: RoleRequest) -> Answer<'_, Bytes> {
         Box::pin(requests::answer(self, request))
     }

@@ -12,3 +12,4 @@ pub mod protocol;
 pub mod rejoin;
 pub mod sealed;
 pub mod step;
+pub mod unlogged;

@@ -35,7 +35,9 @@ mod uploader;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use rung_api::soft::CopyStatus;
 use rung_control_plane::State;
 use rung_control_plane::state::database_upgrades::MOVE_PREFIX;
@@ -56,6 +58,8 @@ use crate::member::Member;
 
 /// The parent of all replicas' directories, under the data directory.
 const DIRECTORY: &str = "pg";
+/// How long the other nodes get to receive the announcement of a restart in place.
+const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 
 /// A handle to this node's PostgreSQL replicas.
 #[derive(Clone)]
@@ -135,7 +139,21 @@ impl Replicas {
             && member.is_primary()
             && member.catalog.has_stateful_code(&member.home, &replica.database).await
                 != Some(false);
-        Some(Measurement { bytes, closes_sessions })
+        let has_unlogged_rows = is_active && member.server.measure_unlogged().await;
+        Some(Measurement { bytes, is_costly_to_move: closes_sessions || has_unlogged_rows })
+    }
+
+    /// Protects the unlogged tables of this node's primaries from the failover after its shutdown.
+    pub async fn retire(&self) {
+        let members =
+            Vec::from_iter(self.snapshots.borrow().values().filter_map(|it| it.member.clone()));
+        let has_replicas = |it: &&Member| it.group.status().borrow().voters.len() > 1;
+        let primaries = members.iter().filter(|it| it.is_primary()).filter(has_replicas);
+        let retirements = Vec::from_iter(primaries.map(|it| it.server.retire()));
+        if join_all(retirements).await.contains(&true) {
+            self.mark_changed();
+            tokio::time::sleep(ANNOUNCE_DELAY).await;
+        }
     }
 
     /// The open replica of a group.

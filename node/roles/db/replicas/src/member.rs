@@ -10,6 +10,7 @@ use rung_api::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
 use rung_backup::Target;
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::decisions::databases::{MemberStep, postgres as plan};
+use rung_control_plane::queries::databases::postgres::primary_server;
 use rung_control_plane::queries::lifecycle::copy_rate;
 use rung_control_plane::queries::links::CutLinks;
 use rung_control_plane::queries::upgrade::preferred_primary;
@@ -75,6 +76,8 @@ pub struct Member {
     pub upload_now: Arc<Notify>,
     /// Open between two requests of a cut.
     pub probe: watch::Sender<Option<PositionProbe>>,
+    /// Whether the primary, when it last served, had announced a restart in place.
+    pub awaits_restart: watch::Sender<bool>,
 }
 
 impl Member {
@@ -219,6 +222,7 @@ impl OpenReplica {
             uploads: watch::Sender::new(watch::Sender::default().subscribe()),
             upload_now: Arc::default(),
             probe: watch::Sender::default(),
+            awaits_restart: watch::Sender::default(),
         };
         let (preferred, primary) = (watch::Sender::default(), watch::Sender::default());
         let coordinator = coordinator(CoordinatorConfig {
@@ -268,6 +272,10 @@ impl OpenReplica {
             &now.state,
             &now.view,
         ));
+        if let Some(primary) = primary_server(shard.group, &now.view) {
+            let restarts = primary.immovable.as_ref().is_some_and(|it| it.restarts_in_place);
+            self.member.awaits_restart.send_replace(restarts);
+        }
         let preferred = preferred_primary(shard, &now.state, &now.view);
         let preferred = self.change_members(shard, now, cx).or(preferred);
         set_if_different(&self.preferred, preferred);

@@ -106,6 +106,10 @@ impl Group for Peers {
         LEASE + self.host.settings.timing().round_trip()
     }
 
+    fn awaits_restart(&self) -> bool {
+        *self.member.awaits_restart.borrow()
+    }
+
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<bool, RequestError>> {
         Box::pin(async move {
             let payload = Bytes::from(encoding::encode(&entry));

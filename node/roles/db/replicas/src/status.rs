@@ -65,7 +65,8 @@ pub fn restarting(state: &State, member: &Member) -> Option<CopyStatus> {
 
 fn server(member: Member) -> Option<PostgresServer> {
     let major = member.files.borrow().major?;
-    Some(PostgresServer { group: member.group.id(), major, settings: member.report().settings })
+    let (settings, immovable) = (member.report().settings, member.server.immovable_tables());
+    Some(PostgresServer { group: member.group.id(), major, settings, immovable })
 }
 
 /// The generation of a group, unless it has ended.

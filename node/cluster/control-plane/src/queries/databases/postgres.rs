@@ -11,12 +11,13 @@ pub mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_api::soft::PostgresServer;
+use rung_api::soft::{ImmovableTables, PostgresServer};
 use rung_proto::{Code, Failure, GroupId, NodeId, Role};
 
 use super::MAX_VOTERS;
 use crate::queries::roles;
 use crate::queries::view::View;
+use crate::state::operation::Effect;
 use crate::state::rules::rules;
 use crate::state::{DatabaseRecord, NodeRecord, Pin, ShardRecord, State, StoreKind};
 
@@ -25,6 +26,9 @@ use crate::state::{DatabaseRecord, NodeRecord, Pin, ShardRecord, State, StoreKin
 pub const INSTALL: &str = "mkdir -p /etc/postgresql-common/createcluster.d && \
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/rung.conf && \
     apt-get install -y --no-install-recommends postgresql";
+
+/// From this format on, a planned change of primary preserves unlogged tables.
+pub const UNLOGGED_FORMAT: u32 = 22;
 
 /// The major versions that a node has installed.
 pub(crate) fn versions(node: NodeId, view: &View) -> &[u32] {
@@ -37,6 +41,23 @@ fn has_postgres(node: NodeId, view: &View) -> bool {
 
 fn server(node: NodeId, group: GroupId, view: &View) -> Option<&PostgresServer> {
     view.soft.get(&node)?.postgres_servers.iter().find(|server| server.group == group)
+}
+
+/// The server of a group's primary.
+pub fn primary_server(group: GroupId, view: &View) -> Option<&PostgresServer> {
+    server(view.primary(group)?.0, group, view)
+}
+
+pub(crate) fn immovable_tables(group: GroupId, view: &View) -> Option<&ImmovableTables> {
+    primary_server(group, view)?.immovable.as_ref()
+}
+
+/// Whether a running operation has the operator's consent to empty unlogged tables.
+pub fn may_empty_unlogged(state: &State) -> bool {
+    let mut running = state.operations.values().filter(|it| !it.state.is_finished());
+    running.any(|it| {
+        it.has_effect(Effect::MayEmptyUnloggedTables) || it.has_effect(Effect::AcceptsDataLoss)
+    })
 }
 
 /// The major version of a database, if a node with its data reports it.

@@ -4,6 +4,8 @@
 //! resumed from the files. The actor lends its [`Life`] to one activity at a time, and takes it
 //! back to handle a request or a new ledger.
 
+mod unlogged;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +25,7 @@ use crate::failover::protocol::{Answer, Doing, Question, Report, RequestError};
 use crate::server::cluster::Cluster;
 use crate::server::home::Home;
 use crate::server::settings::tuning::{ServerSettings, follow_limits};
+use unlogged::UnloggedStatus;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -78,6 +81,10 @@ pub struct ServerHandle {
     /// When a report was last requested. A previous process may have sent one just before the start.
     last_report: watch::Sender<Instant>,
     inbox: Inbox<ServerMessage>,
+    home: Home,
+    database: String,
+    settings: watch::Receiver<ServerSettings>,
+    unlogged: watch::Sender<UnloggedStatus>,
 }
 
 impl ServerHandle {
@@ -91,6 +98,10 @@ impl ServerHandle {
             heartbeat: heartbeat.subscribe(),
             last_report: watch::Sender::new(Instant::now()),
             inbox,
+            home: config.home.clone(),
+            database: config.database.clone(),
+            settings: config.settings.clone(),
+            unlogged: watch::Sender::default(),
         };
         let spec = ChildSpec::actor_with_inbox(name, &handle.inbox, move |cx| {
             cx.spawn(beat(heartbeat.clone(), report.clone()));
@@ -122,9 +133,15 @@ impl ServerHandle {
             self.last_report.send_replace(Instant::now());
             return Ok(Answer::Report(self.current_report()));
         }
+        if matches!(question, Question::StepDown { .. }) && self.must_stay().await {
+            return Ok(Answer::Stays);
+        }
         let call =
             self.inbox.call(|reply| ServerMessage::Request(question, reply), REQUEST_TIMEOUT);
         let answer = call.await.map_err(RequestError::no_response)??;
+        if answer == Answer::Stays {
+            self.unlogged.send_modify(|status| status.has_failed = true);
+        }
         if let Question::Seal { lease, .. } = question {
             // Later reports show the seal, and renew no lease.
             let expires = *self.last_report.borrow() + lease.min(REQUEST_TIMEOUT);
@@ -148,6 +165,8 @@ async fn beat(heartbeat: watch::Sender<Instant>, report: watch::Sender<Report>) 
 
 enum ServerMessage {
     Request(Question, Reply<Result<Answer, Problem>>),
+    /// The reply is whether the unlogged tables were replicated.
+    Retire(Reply<bool>),
     LedgerChanged,
     Reverted,
     Retry,
@@ -247,10 +266,12 @@ impl Actor for ServerActor {
                 reply.send(match question {
                     Question::Report => Ok(Answer::Report(life.report())),
                     Question::Seal { term, .. } => life.seal(term, &ledger).await,
-                    Question::StepDown { term } => {
-                        life.step_down(term).await.map(|()| Answer::SteppedDown)
-                    }
+                    Question::StepDown { term } => life.step_down(term).await,
                 });
+                self.resume(cx);
+            }
+            ServerMessage::Retire(reply) => {
+                reply.send(self.interrupt().await?.retire().await);
                 self.resume(cx);
             }
             // The running activity began with this ledger.

@@ -57,6 +57,11 @@ pub trait Group: Send + Sync + 'static {
     /// Whether a node's machine says that its process has ended.
     fn is_gone(&self, node: NodeId) -> BoxFuture<'_, bool>;
 
+    /// Whether the primary has announced that it restarts in place.
+    fn awaits_restart(&self) -> bool {
+        false
+    }
+
     /// This node and its replica's report, if changes of that can be awaited.
     fn local_report(&self) -> Option<(NodeId, watch::Receiver<Report>)> {
         None
@@ -127,8 +132,10 @@ fn can_lead(report: &Report, term: &Term, is_full: bool) -> bool {
 /// lacks anything. Gives the copy that is appointed, which is another one if that fails meanwhile.
 async fn hand_over(group: &dyn Group, ledger: &Ledger, term: &Term, to: NodeId) -> NodeId {
     let step_down = Question::StepDown { term: term.number + 1 };
-    let may_serve =
-        !matches!(timeout(LONG_ANSWER, group.ask(term.node, step_down)).await, Ok(Ok(_)));
+    let may_serve = match timeout(LONG_ANSWER, group.ask(term.node, step_down)).await {
+        Ok(Ok(Answer::Stays)) => return term.node,
+        answer => !matches!(answer, Ok(Ok(_))),
+    };
     loop {
         // All that are reached have the same, so the others need not be waited for.
         let sealed = seal(group, &group.voters(), term, may_serve, Some(to)).await;

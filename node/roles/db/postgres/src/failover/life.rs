@@ -4,6 +4,7 @@ mod damage;
 mod health;
 mod primary;
 mod replica;
+mod unlogged;
 mod upkeep;
 
 use std::sync::Arc;
@@ -47,6 +48,8 @@ pub struct Life {
     tuning: Tuning,
     /// When it last gave up the lead because its server had crashed or hung.
     resigned: Option<Instant>,
+    /// Its node is stopping, so the unlogged tables stay logged for the next primary.
+    is_retired: bool,
 }
 
 /// The report outlives a panic, and must not advertise a server that has gone with it.
@@ -66,6 +69,7 @@ impl Life {
             running: None,
             gate: None,
             resigned: None,
+            is_retired: false,
         }
     }
 
@@ -340,7 +344,7 @@ impl Life {
         Ok(Answer::Sealed(Sealed { place, leads: false, is_unfit }))
     }
 
-    pub async fn step_down(&mut self, term: u64) -> Result<(), Problem> {
+    pub async fn step_down(&mut self, term: u64) -> Result<Answer, Problem> {
         if let Ok(admin) = self.admin_in(Mode::Primary).await {
             self.record_damage(&admin).await;
             // The more is on the disk, the sooner it ends.
@@ -350,6 +354,11 @@ impl Life {
                 let _ = timeout(LOOK, admin.begin_segment(term)).await;
             }
         }
+        let may_stay =
+            self.config.settings.borrow().guards_unlogged() && !self.report().must_move();
+        if !self.replicate_unlogged().await && may_stay {
+            return Ok(Answer::Stays);
+        }
         self.promise(term)?;
         self.say(Doing::Changes);
         if let Ok(admin) = self.admin_in(Mode::Primary).await {
@@ -357,7 +366,7 @@ impl Life {
         }
         // Its last words reach all who listen.
         self.end(Signal::INT).await;
-        self.config.home.be_standby()
+        self.config.home.be_standby().map(|()| Answer::SteppedDown)
     }
 
     /// A connection to the server if it runs in that mode and answers at once.

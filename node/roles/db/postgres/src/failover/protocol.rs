@@ -20,7 +20,8 @@ pub enum Doing {
     Changes,
     /// Promoted, with a timeline that begins at `fork`.
     Promoted { term: u64, fork: u64 },
-    /// The primary of `term`, waiting until a majority has all its WAL.
+    /// The primary of `term`, waiting until a majority has all its WAL or for a rewrite of its
+    /// unlogged tables.
     Waits { term: u64 },
     /// The primary, accepting clients. A commit waits for a majority of `voters`.
     Leads { term: u64, voters: BTreeSet<NodeId> },
@@ -81,6 +82,11 @@ pub enum Defect {
 }
 
 impl Report {
+    /// Whether a primary must switch over, whatever that costs.
+    pub(crate) fn must_move(&self) -> bool {
+        self.is_full || self.is_damaged || self.defect.is_some()
+    }
+
     /// Whether the replica had not been sealed for a later term when it sent this report.
     pub fn is_with(&self, term: u64) -> bool {
         match self.promise {
@@ -133,6 +139,8 @@ pub enum Answer {
         floor: Place,
     },
     SteppedDown,
+    /// The primary continues, because a switchover would empty unlogged tables. Since format 22.
+    Stays,
 }
 
 /// Why a request to a replica or its group has no result. It may have taken effect anyway.

@@ -271,7 +271,8 @@ fn with_replicas() -> (Machine, View) {
         let settings = Some(LoadedSettings::default());
         let soft = view.soft.get_mut(&node).unwrap();
         soft.postgres = vec![15];
-        soft.postgres_servers = vec![PostgresServer { group: copy.group, major: 15, settings }];
+        soft.postgres_servers =
+            vec![PostgresServer { group: copy.group, major: 15, settings, immovable: None }];
         soft.databases = vec![copy];
         soft.host.memory_total = 4 << 30;
     }
@@ -287,7 +288,8 @@ fn set(name: &str, value: &str) -> Change {
 fn replicas_are_placed_only_on_nodes_with_the_same_major_version() {
     let (mut machine, mut view) = with_shop();
     let primary = copy(&machine, CopyKind::Primary);
-    let server = PostgresServer { group: primary.group, major: 15, settings: None };
+    let server =
+        PostgresServer { group: primary.group, major: 15, settings: None, immovable: None };
     let soft = view.soft.get_mut(&N2).unwrap();
     (soft.databases, soft.postgres_servers) = (vec![primary], vec![server]);
     for node in ids(&[1, 2, 3]) {

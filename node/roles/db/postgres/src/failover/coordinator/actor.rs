@@ -19,6 +19,9 @@ use crate::failover::protocol::{Doing, Report};
 
 /// A healthy primary on this node announces its changes. Polls only detect a blocked thread.
 const LOCAL_POLL: Duration = Duration::from_millis(250);
+/// How long a failover waits for a node that was stopped on purpose, and whose unlogged tables
+/// could not be replicated.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The inputs and the output of a coordinator.
 #[derive(Clone)]
@@ -123,9 +126,8 @@ impl Coordinator {
         };
         let (report, is_gone) = look_at(&*group, term.node).await;
         self.config.primary.send_replace(report.clone().unwrap_or_default());
-        let must_move = |it: &Report| it.is_full || it.is_damaged || it.defect.is_some();
         let mut delay = LOOK;
-        match report.as_ref().map(|report| (&report.doing, must_move(report))) {
+        match report.as_ref().map(|report| (&report.doing, report.must_move())) {
             Some((Doing::Promoted { term: number, fork }, _)) if *number == term.number => {
                 self.last_healthy = Instant::now();
                 let began = Entry::Began { number: term.number, fork: *fork };
@@ -188,6 +190,7 @@ impl Coordinator {
         // `None` when it is certain that the primary does not continue in this term.
         let grace = match &report {
             Some(report) if report.promise > Some(term.number) => None,
+            _ if group.awaits_restart() => Some(RESTART_TIMEOUT),
             Some(_) => Some(WORKS),
             None if is_gone => None,
             None => Some(SILENT),

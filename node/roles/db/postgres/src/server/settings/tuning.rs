@@ -51,6 +51,16 @@ pub struct ServerSettings {
     pub limits: ResourceLimits,
     /// Whether the app's release command is running.
     pub is_migrating: bool,
+    /// Whether every node can take over unlogged tables.
+    pub moves_unlogged: bool,
+    /// Whether a running operation has the operator's consent to empty them.
+    pub may_empty_unlogged: bool,
+}
+
+impl ServerSettings {
+    pub(crate) fn guards_unlogged(&self) -> bool {
+        self.moves_unlogged && !self.may_empty_unlogged
+    }
 }
 
 /// The values that a server reads only at startup.

@@ -63,6 +63,7 @@ impl World {
                 group: it.group,
                 major: 15,
                 settings: settings.clone(),
+                immovable: None,
             };
             let servers: Vec<_> = self.shop().shards.values().map(server).collect();
             for soft in self.view.soft.values_mut() {

@@ -31,7 +31,12 @@ impl World {
         run(new, &mut machine);
         let mut world = Self { machine, view };
         world.settle();
-        let server = PostgresServer { group: world.group("shop"), major: 15, settings: None };
+        let server = PostgresServer {
+            group: world.group("shop"),
+            major: 15,
+            settings: None,
+            immovable: None,
+        };
         world.view.soft.values_mut().for_each(|it| it.postgres_servers = vec![server.clone()]);
         world
     }
