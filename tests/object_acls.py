@@ -43,6 +43,9 @@ class OutsideBucket(BaseHTTPRequestHandler):
         if self.command == "GET":
             self.wfile.write(body.encode())
 
+    def log_message(self, *_):
+        pass
+
     def do_HEAD(self):
         self.do_GET()
 
@@ -140,7 +143,7 @@ class Acls(unittest.TestCase):
         ]:
             self.ctl(line)
             self.expect("moved", expected)
-        self.assertIn("--no-acl", self.ctl(everything, 5))
+        self.assertIn("--no-acl", self.ctl(everything, 1))
 
 
 if __name__ == "__main__":
