@@ -17,7 +17,7 @@ use self::links::{KEEPALIVE, Links};
 use crate::app::{App, Shared};
 use crate::directory::{Directories, Directory};
 use crate::peers::{CODE_REFUSED, Header};
-use crate::session::{Delay, Session, TRY_AGAIN};
+use crate::session::{Delay, Session, TRY_AGAIN, with_pinned_ids};
 use crate::socket::Socket;
 use crate::subscribers;
 
@@ -207,10 +207,15 @@ impl Connection {
                 let patience = Some(self.shared.limits.peer);
                 self.links.replies(&mut session.errands, errand.parts, patience).await?
             };
-            let is_refusal = |reply: &Vec<u8>| {
+            let is_refusal = |reply: &&Vec<u8>| {
                 frames::is_error(reply) && reply[1..].starts_with(TRY_AGAIN.as_bytes())
             };
-            if errand.is_repeatable && replies.iter().any(is_refusal) {
+            if errand.is_repeatable
+                && let Some(refusal) = replies.iter().find(is_refusal)
+            {
+                if let Some(pinned) = with_pinned_ids(self.client.input.last_args(), refusal) {
+                    self.client.input.replace_last(pinned.args());
+                }
                 return Ok(Settled::Repeat);
             }
             if !errand.deferred.is_empty() && replies.iter().all(|it| frames::is_array(it)) {

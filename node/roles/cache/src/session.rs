@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use self::errands::Errands;
 use self::relay::Origin;
-pub use self::relay::TRY_AGAIN;
+pub use self::relay::{TRY_AGAIN, with_pinned_ids};
 use crate::app::{App, State, arrivals};
 use crate::directory::{Directory, Member};
 use crate::peers::Header;
@@ -147,7 +147,7 @@ impl Session {
         if self.peer.is_some()
             && (self.part_veto()(spec).is_some() || spec.is(table::WAITS) && self.is_relaying())
         {
-            self.local.reply.error(TRY_AGAIN);
+            self.local.reply.error(&relay::try_again(spec, args));
             return None;
         }
         match spec.run {

@@ -7,6 +7,7 @@ use rung_journal::Reader;
 use rung_shard::Shard;
 
 use crate::receipts::Receipts;
+use crate::record::PubSub;
 use crate::scripts::Scripts;
 use crate::{ReplicaError, record};
 
@@ -15,6 +16,7 @@ pub struct Follower {
     pub store: Store,
     pub receipts: Receipts,
     pub scripts: Scripts,
+    pub pubsub: PubSub,
 }
 
 impl Follower {
@@ -25,6 +27,7 @@ impl Follower {
             store: empty_store(seed),
             receipts: Receipts::default(),
             scripts: Scripts::default(),
+            pubsub: PubSub::default(),
         }
     }
 
@@ -33,13 +36,14 @@ impl Follower {
         let batch = self.reader.read().await?;
         if batch.is_reset {
             self.store = empty_store(self.store.config().seed);
-            (self.receipts, self.scripts) = Default::default();
+            (self.receipts, self.scripts, self.pubsub) = Default::default();
         }
         for entry in batch.entries {
             let (header, effects) = record::decode(&entry.data)?;
             self.store.apply(effects, entry.is_partial)?;
             self.receipts.extend(header.sequence, header.receipts);
             self.scripts.apply(header.scripts);
+            self.pubsub = header.pubsub;
         }
         // Its clock is stopped, so this only compacts memory.
         while self.store.tend(0) {}

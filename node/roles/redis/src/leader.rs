@@ -1,6 +1,7 @@
 //! The commit loop of a primary.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rung_cache::{Policy, Store};
@@ -9,11 +10,11 @@ use rung_resp::{Receipt, ScriptChange, State};
 
 use crate::follower::{Follower, empty_store};
 use crate::primary::write_check;
-use crate::record::Header;
+use crate::record::{Header, PubSub};
 use crate::replica::Replica;
 use crate::scripts::Scripts;
 use crate::term::{Term, Waiter};
-use crate::{ReplicaError, record};
+use crate::{HAND_OVER_FORMAT, ReplicaError, record};
 
 /// How often expired keys are removed, and effects without a reply are committed.
 const TEND_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,6 +25,8 @@ const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
 /// A request needs several turns to pass through its relay and its session.
 const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 const MAX_IDLE_TURNS: u32 = 6;
+/// How long the subscribers of the previous primary are awaited. Their relays give up earlier.
+const INHERITED_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Leader<'a> {
     replica: &'a Replica,
@@ -31,6 +34,9 @@ pub struct Leader<'a> {
     writer: Writer,
     /// The scripts, including those of the rounds in flight.
     scripts: Scripts,
+    /// That of the last commit that was started.
+    pubsub: PubSub,
+    began: Instant,
     /// The number of the last commit that was started.
     sequence: u64,
     /// One for each operation that the writer has in flight, oldest first.
@@ -68,7 +74,14 @@ async fn next_tend(has_work: bool) {
 }
 
 impl<'a> Leader<'a> {
-    pub fn new(replica: &'a Replica, term: &'a Term, writer: Writer, scripts: Scripts) -> Self {
+    pub fn new(
+        replica: &'a Replica,
+        term: &'a Term,
+        writer: Writer,
+        (scripts, pubsub): (Scripts, PubSub),
+    ) -> Self {
+        term.primary.inherit(&pubsub);
+        term.can_hand_over.store(replica.format() >= HAND_OVER_FORMAT, Ordering::Relaxed);
         let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
         term.primary.access(|State { store, before_write, .. }| {
             store.configure(limit, Policy::NoEviction);
@@ -82,6 +95,8 @@ impl<'a> Leader<'a> {
             term,
             writer,
             scripts,
+            pubsub,
+            began: Instant::now(),
             sequence,
             rounds,
             waiters,
@@ -122,6 +137,10 @@ impl<'a> Leader<'a> {
     }
 
     fn tend(&self) -> bool {
+        self.term.can_hand_over.store(self.replica.format() >= HAND_OVER_FORMAT, Ordering::Relaxed);
+        if self.began.elapsed() > INHERITED_TIMEOUT {
+            self.term.primary.drop_inherited();
+        }
         let figures = self.term.primary.access(|state| {
             state.store.configure(self.replica.limit(), Policy::NoEviction);
             state.store.set_format(self.replica.format());
@@ -163,6 +182,8 @@ impl<'a> Leader<'a> {
         let (term, sequence) = (self.term, self.sequence + 1);
         let is_disk_full = self.replica.shard().keeps_room();
         let was_disk_full = std::mem::replace(&mut self.is_disk_full, is_disk_full);
+        let moved = term.take_moved();
+        let is_last = moved.is_some();
         let changes = term.primary.access(|state| {
             if is_disk_full != was_disk_full {
                 state.before_write = Some(write_check(is_disk_full));
@@ -170,12 +191,17 @@ impl<'a> Leader<'a> {
             let receipts = std::mem::take(&mut state.receipts);
             if is_disk_full && was_disk_full {
                 // Writes were refused. Expiries and scripts can wait, and messages get no receipts.
-                return Changes::default();
+                let pubsub = PubSub { events: self.pubsub.events, ..PubSub::default() };
+                let header = Header { sequence, pubsub, ..Header::default() };
+                return Changes { header, ..Changes::default() };
             }
             let scripts = state.scripts.changes.replace(Vec::new()).unwrap_or_default();
             let mut effects = state.store.take_effects();
             effects.truncate(state.valid_effects.unwrap_or(usize::MAX));
-            let header = Header { sequence, receipts, scripts };
+            let can_hand_over = term.can_hand_over.load(Ordering::Relaxed);
+            let events = if can_hand_over { state.events.classes.0 } else { self.pubsub.events };
+            let pubsub = PubSub { events, subscribers: moved.unwrap_or_default() };
+            let header = Header { sequence, receipts, scripts, pubsub };
             let piece = (!is_disk_full && !state.is_paused)
                 .then(|| self.piece(&mut state.store, &header, effects.len()))
                 .flatten();
@@ -183,16 +209,19 @@ impl<'a> Leader<'a> {
         });
         let Changes { effects, header, piece, is_aborted } =
             changes.ok_or(ReplicaError::Panicked)?;
-        self.is_ending = is_aborted;
-        let is_empty =
-            effects.is_empty() && header.receipts.is_empty() && header.scripts.is_empty();
+        self.is_ending = is_aborted || is_last;
+        let is_empty = effects.is_empty()
+            && header.receipts.is_empty()
+            && header.scripts.is_empty()
+            && header.pubsub.events == self.pubsub.events
+            && header.pubsub.subscribers.is_empty();
         let (mut commit, mut bytes) = (None, 0);
         if !is_empty || piece.is_some() || self.writer.has_work() && !is_disk_full {
             let record = record::encode(&header, &effects);
             drop(effects);
             self.writer.start_append(&record, piece);
             self.scripts.apply(header.scripts);
-            self.sequence = sequence;
+            (self.sequence, self.pubsub) = (sequence, header.pubsub);
             (commit, bytes) = (Some((sequence, header.receipts)), record.len());
         } else if self.waiters.is_empty() || self.rounds.iter().any(|it| it.commit.is_none()) {
             // The shard requests one read index at a time, so a second one would only queue.
@@ -233,7 +262,8 @@ impl<'a> Leader<'a> {
             scripts.extend(self.scripts.sources().cloned().map(ScriptChange::Loaded));
             scripts.extend_from_slice(&header.scripts);
         }
-        let header = Header { sequence: header.sequence, receipts: Vec::new(), scripts };
+        let pubsub = PubSub { events: header.pubsub.events, ..PubSub::default() };
+        let header = Header { sequence: header.sequence, receipts: Vec::new(), scripts, pubsub };
         let mut data = record::encode(&header, &[]);
         let is_last = store.next_piece(max_bytes, &mut data);
         Some(Piece { data, is_last })
@@ -251,6 +281,6 @@ impl<'a> Leader<'a> {
         store.follow();
         // A recovery that the last round has released still reads those of the term.
         let receipts = self.term.receipts().clone();
-        Some(Follower { reader, store, receipts, scripts: self.scripts })
+        Some(Follower { reader, store, receipts, scripts: self.scripts, pubsub: self.pubsub })
     }
 }

@@ -24,9 +24,13 @@ mod term;
 pub use backlog::BacklogError;
 pub use follower::apply_any;
 pub use link::parse_any;
-pub use primary::Primary;
+pub use primary::{Link, Primary};
 pub use replica::{Replica, ReplicaConfig};
 pub use server::{App, Server, ServerConfig};
+
+/// The cluster format from which subscriptions, the setting of keyspace notifications and pinned
+/// reads survive a change of the primary.
+const HAND_OVER_FORMAT: u32 = 22;
 
 /// Why a replica stopped following or leading. It retries.
 #[derive(Debug, thiserror::Error)]

@@ -23,7 +23,14 @@ pub struct Header {
 #[serde(rename_all = "snake_case")]
 pub enum Purpose {
     /// Carries the bytes of a client. A session that is resumed needs no login.
-    Session { connection: u64, address: String, resume: Option<(Checkpoint, Labels)> },
+    Session {
+        connection: u64,
+        address: String,
+        resume: Option<(Checkpoint, Labels)>,
+        /// The connection that ended with [`Outcome::Moved`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        subscriber: Option<u64>,
+    },
     /// Stops a session, and returns its committed output.
     Recover(Unanswered),
 }
@@ -50,6 +57,13 @@ pub enum Outcome {
     Closed,
     /// Ends a recovery that has found no write after the relay's last checkpoint.
     NothingCommitted,
+    /// A subscriber has received all of its output, and continues on the next primary.
+    Moved(Checkpoint),
+    /// The frame has no output, but a request that replaces these bytes if they are sent again.
+    Pinned {
+        start: u64,
+        end: u64,
+    },
 }
 
 #[derive(PartialEq, Debug, Serialize, Deserialize)]

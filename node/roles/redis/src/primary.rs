@@ -1,5 +1,6 @@
 //! The key space on the primary, and the sessions of its clients.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,11 +8,15 @@ use std::time::Duration;
 
 use rung_cache::Store;
 use rung_resp::{
-    Checkpoint, Connection, Labels, Refusal, Session, SessionProgress, State, Step, WriteHook,
-    find_user, now,
+    Checkpoint, Connection, EventClasses, Labels, Refusal, Session, SessionProgress, State, Step,
+    Subscriber, WriteHook, find_user, now, write_request,
 };
 use rung_scram::Users;
 use tokio::io::DuplexStream;
+use tokio::sync::watch;
+
+use crate::link::{MAX_OUTPUT_BYTES, Outcome};
+use crate::record::PubSub;
 
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,6 +35,24 @@ pub struct Primary {
     /// The passwords as of the newest connection.
     users: parking_lot::Mutex<Arc<Users>>,
     last_client: AtomicU64,
+    /// The subscribers of the previous primary, by their connection there. They collect messages
+    /// until their relays arrive.
+    inherited: parking_lot::Mutex<HashMap<u64, Session>>,
+    /// Wakes the subscribers for a handover.
+    paused: watch::Sender<()>,
+}
+
+/// What a session and the sender of its frames share.
+#[derive(Clone, Default)]
+pub struct Link {
+    pub(crate) connection: u64,
+    /// The inherited subscriber that it continues.
+    pub(crate) subscriber: Option<u64>,
+    pub(crate) progress: SessionProgress,
+    /// The content of the last [`Outcome::Pinned`] frame.
+    pub(crate) pinned: watch::Sender<Option<(Vec<u8>, Outcome)>>,
+    /// Set if the session ends for a handover.
+    pub(crate) moved: Arc<std::sync::OnceLock<(Subscriber, Checkpoint)>>,
 }
 
 /// Removes a session from the key space when dropped, also if its future is.
@@ -62,7 +85,35 @@ impl Primary {
         scripts.for_each(|source| _ = state.scripts.remember(source.as_ref()));
         // A resumed client may still use an ID from an earlier primary.
         let (last_client, users) = (AtomicU64::new(now() * 1_000), parking_lot::Mutex::default());
-        Self { app: app.to_owned(), state: Mutex::new(state), users, last_client }
+        let (app, (inherited, paused)) = (app.to_owned(), Default::default());
+        Self { app, state: Mutex::new(state), users, last_client, inherited, paused }
+    }
+
+    fn new_session(&self) -> Session {
+        Session::new(self.last_client.fetch_add(1, Ordering::Relaxed) + 1, String::new())
+    }
+
+    /// Takes over from the previous primary, before any command runs or key expires.
+    pub(crate) fn inherit(&self, pubsub: &PubSub) {
+        let mut state = self.lock();
+        state.adopt_event_classes(1, EventClasses(pubsub.events));
+        for subscriber in &pubsub.subscribers {
+            let mut session = self.new_session();
+            session.resubscribe(subscriber, &mut state);
+            self.inherited.lock().insert(subscriber.connection, session);
+        }
+    }
+
+    /// Drops the inherited subscribers whose relays have not arrived.
+    pub(crate) fn drop_inherited(&self) {
+        let sessions = std::mem::take(&mut *self.inherited.lock());
+        sessions.into_values().for_each(|session| drop(Client(self, session)));
+    }
+
+    /// Stops all commands, and ends the sessions of subscribers.
+    pub(crate) fn pause(&self) {
+        self.lock().is_paused = true;
+        self.paused.send_replace(());
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -83,15 +134,21 @@ impl Primary {
     pub async fn serve(
         &self,
         users: Arc<Users>,
-        (connection, progress): (u64, SessionProgress),
+        link: Link,
         from: String,
         resume: Option<(Checkpoint, Labels)>,
         pipe: DuplexStream,
     ) {
         *self.users.lock() = users;
-        let id = self.last_client.fetch_add(1, Ordering::Relaxed) + 1;
-        let Client(_, session) = &mut Client(self, Session::new(id, from));
-        session.make_resumable(connection, progress);
+        let session = match link.subscriber {
+            Some(connection) => self.inherited.lock().remove(&connection),
+            None => Some(self.new_session()),
+        };
+        // Only a closed connection tells a subscriber that it may have missed messages.
+        let Some(session) = session else { return };
+        let Client(_, session) = &mut Client(self, session);
+        session.info.address = from;
+        session.make_resumable(link.connection, link.progress.clone());
         let mut killed = session.on_kill();
         if let Some((checkpoint, labels)) = resume {
             session.restore(checkpoint, labels);
@@ -100,15 +157,15 @@ impl Primary {
         tokio::select! {
             biased;
             Some(()) = killed.recv() => {}
-            result = Box::pin(self.run(session, pipe)) => if let Err(error) = result {
+            result = Box::pin(self.run(session, &link, pipe)) => if let Err(error) = result {
                 tracing::debug!(%error, "a session was closed");
             }
         }
     }
 
-    async fn run(&self, session: &mut Session, pipe: DuplexStream) -> io::Result<()> {
+    async fn run(&self, session: &mut Session, link: &Link, pipe: DuplexStream) -> io::Result<()> {
         let mut client = Connection::new(pipe, LOGIN_TIMEOUT, SLOW_CLIENT_TIMEOUT);
-        let mut is_open = true;
+        let (mut is_open, mut paused) = (true, self.paused.subscribe());
         while is_open {
             let step = {
                 let mut state = session.user.is_some().then(|| self.lock());
@@ -116,19 +173,26 @@ impl Primary {
                 (!is_paused).then(|| session.process(&mut client.input, state.as_deref_mut()))
             };
             let Some(step) = step else {
-                // The term ends, and the relay resumes the session in the next one.
-                client.send(session).await?;
-                client.while_open(std::future::pending::<()>()).await;
-                return Ok(());
+                return Self::finish(session, link, client).await;
             };
             match step {
-                Step::Read => is_open = client.receive::<()>(session, None).await?,
+                Step::Read => {
+                    let paused = session.is_listening().then_some(&mut paused);
+                    is_open = client.receive(session, paused).await?;
+                }
                 Step::Subscribed => {}
                 Step::Again | Step::Later => {
                     client.send_if_full(session).await?;
                     tokio::task::yield_now().await;
                 }
                 Step::Wait(waiting) => {
+                    if let Some(pinned) = &waiting.pinned {
+                        let (mut request, range) = (Vec::new(), client.input.last_range());
+                        write_request(&mut request, pinned.args().from(0));
+                        let outcome = Outcome::Pinned { start: range.start, end: range.end };
+                        let fits = request.len() <= MAX_OUTPUT_BYTES;
+                        link.pinned.send_replace(fits.then_some((request, outcome)));
+                    }
                     let give_up = |number| self.lock().give_up(number);
                     is_open =
                         client.wait(session, waiting, give_up, std::future::pending()).await?;
@@ -140,6 +204,22 @@ impl Primary {
                 }
                 Step::Close => return client.send_replies(session, None).await,
             }
+        }
+        Ok(())
+    }
+
+    /// Ends a session of a paused key space. Its relay resumes it in the next term.
+    async fn finish(
+        session: &mut Session,
+        link: &Link,
+        mut client: Connection<DuplexStream>,
+    ) -> io::Result<()> {
+        if !session.is_listening() {
+            client.send(session).await?;
+            client.while_open(std::future::pending::<()>()).await;
+        } else if let Some(moved) = session.hand_over(&client.input) {
+            client.send(session).await?;
+            link.moved.get_or_init(|| moved);
         }
         Ok(())
     }

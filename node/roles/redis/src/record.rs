@@ -1,7 +1,7 @@
 //! The encoding of a journal record: a version, a header, and effects.
 
 use rung_cache::EffectError;
-use rung_resp::{Receipt, ScriptChange};
+use rung_resp::{Receipt, ScriptChange, Subscriber};
 use serde::{Deserialize, Serialize};
 
 /// Its receipts do not suffice to resume a session, and are skipped.
@@ -15,6 +15,24 @@ pub struct Header {
     pub sequence: u64,
     pub receipts: Vec<Receipt>,
     pub scripts: Vec<ScriptChange>,
+    /// Omitted if it is empty, as it is below [`crate::HAND_OVER_FORMAT`].
+    #[serde(default, skip_serializing_if = "PubSub::is_empty")]
+    pub pubsub: PubSub,
+}
+
+/// The state of pub/sub for the next primary. Each record replaces that of the previous one.
+#[derive(Default, Serialize, Deserialize)]
+pub struct PubSub {
+    /// The bits of `notify-keyspace-events`.
+    pub events: u16,
+    /// Only in the last record before a planned handover.
+    pub subscribers: Vec<Subscriber>,
+}
+
+impl PubSub {
+    fn is_empty(&self) -> bool {
+        self.events == 0 && self.subscribers.is_empty()
+    }
 }
 
 pub fn encode(header: &Header, effects: &[u8]) -> Vec<u8> {
@@ -53,7 +71,9 @@ mod tests {
     #[test]
     fn the_effects_of_both_versions_are_found() {
         let scripts = vec![ScriptChange::Flushed, ScriptChange::Loaded("return 1".into())];
-        let record = encode(&Header { sequence: 7, receipts: Vec::new(), scripts }, b"effects");
+        let record = encode(&Header { sequence: 7, scripts, ..Header::default() }, b"effects");
+        // Earlier releases read only a header of three elements.
+        assert_eq!(record[1], 0x93);
         let (header, effects) = decode(&record).unwrap();
         assert_eq!((header.sequence, header.scripts.len(), effects), (7, 2, &b"effects"[..]));
         let first = [&[1, 1, 0, 0, 0][..], &[9; 16], &2_u64.to_le_bytes(), b"ok", b"effects"];

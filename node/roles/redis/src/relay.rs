@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 use std::io;
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,11 +59,27 @@ struct Received {
     /// The last checkpoint, and the output before it.
     checkpoint: Option<(Checkpoint, u64)>,
     labels: Labels,
+    /// The last blocked request that must be sent again in another form, with its offsets.
+    pinned: Option<(Range<u64>, Vec<u8>)>,
+    /// Whether it has ended with [`Outcome::Moved`].
+    has_moved: bool,
 }
 
 impl Received {
     fn resume_point(&self) -> Option<Checkpoint> {
         self.checkpoint.filter(|(_, output)| *output == self.output).map(|(it, _)| it)
+    }
+
+    /// The requests after a checkpoint, as the next primary must run them.
+    fn unanswered(&mut self, pending: Pending, checkpoint: Checkpoint) -> Option<Vec<u8>> {
+        let mut requests = pending.into_requests(checkpoint.input)?;
+        if let Some((range, pinned)) = self.pinned.take()
+            && range.start == checkpoint.input
+        {
+            let length = usize::try_from(range.end.checked_sub(range.start)?).ok()?;
+            requests = [&pinned, requests.get(length..)?].concat();
+        }
+        Some(requests)
     }
 }
 
@@ -70,11 +87,17 @@ impl Relay {
     async fn run(&self, mut client: TcpStream, mut requests: Vec<u8>) -> io::Result<()> {
         let address = client.peer_addr()?.to_string();
         let (mut resume, mut failed_links): (Option<(Checkpoint, Labels)>, _) = (None, 0);
+        let mut subscriber = None;
         while failed_links < MAX_FAILED_LINKS {
             let mut connection = 0;
             let link = self.connect(|| {
                 connection = rand::random();
-                Purpose::Session { connection, address: address.clone(), resume: resume.clone() }
+                Purpose::Session {
+                    connection,
+                    address: address.clone(),
+                    resume: resume.clone(),
+                    subscriber,
+                }
             });
             let Some((node, link)) = link.await else {
                 // A resumed client may not be waiting for a reply.
@@ -83,7 +106,9 @@ impl Relay {
             let (began, pending) = (Instant::now(), Mutex::new(Pending::default()));
             let mut received = resume.map_or_else(Received::default, |(checkpoint, labels)| {
                 let checkpoint = Some((Checkpoint { input: 0, ..checkpoint }, 0));
-                Received { output: 0, checkpoint, labels }
+                // A subscriber continues only after another handover.
+                let checkpoint = checkpoint.filter(|_| subscriber.is_none());
+                Received { checkpoint, labels, ..Received::default() }
             });
             let session = (node, link, requests);
             if !self.transfer(&mut client, session, &pending, &mut received).await? {
@@ -92,10 +117,12 @@ impl Relay {
             let is_unanswered = received.output == 0 && !pending.lock().is_empty();
             failed_links =
                 if is_unanswered && began.elapsed() < QUICK_FAILURE { failed_links + 1 } else { 0 };
-            let recovered = self.recover(&mut client, connection, &pending, &mut received).await?;
+            subscriber = received.has_moved.then_some(connection);
+            let recovered = received.has_moved
+                || self.recover(&mut client, connection, &pending, &mut received).await?;
             let Some(checkpoint) = received.resume_point().filter(|_| recovered) else { break };
             let pending = std::mem::take(&mut *pending.lock());
-            let Some(unanswered) = pending.into_requests(checkpoint.input) else { break };
+            let Some(unanswered) = received.unanswered(pending, checkpoint) else { break };
             (requests, resume) = (unanswered, Some((checkpoint, received.labels)));
         }
         client.shutdown().await
@@ -176,7 +203,7 @@ impl Relay {
             let _ = to_primary.shutdown().await;
             std::future::pending().await
         };
-        let is_last = |outcome| outcome == Outcome::Closed;
+        let is_last = |outcome| matches!(outcome, Outcome::Closed | Outcome::Moved(_));
         let outcome = tokio::select! {
             biased;
             outcome = self.deliver((node, from_primary), to_client, pending, received, is_last) => {
@@ -184,7 +211,7 @@ impl Relay {
             }
             never = requests => never,
         };
-        Ok(outcome.is_none() && !has_left)
+        Ok(outcome != Some(Outcome::Closed) && !has_left)
     }
 
     /// Delivers the committed replies of an interrupted session. Returns whether no later request
@@ -234,12 +261,17 @@ impl Relay {
             while let Some(Frame { output, outcome, sequence, labels }) = Frame::decode(&mut rest)?
             {
                 self.sequence.store(sequence, Ordering::Relaxed);
-                timeout(SLOW_CLIENT_TIMEOUT, client.write_all(output)).await??;
-                received.output += output.len() as u64;
+                if let Outcome::Pinned { start, end } = outcome {
+                    received.pinned = Some((start..end, output.to_vec()));
+                } else {
+                    timeout(SLOW_CLIENT_TIMEOUT, client.write_all(output)).await??;
+                    received.output += output.len() as u64;
+                }
                 if let Some(labels) = labels {
                     received.labels = labels;
                 }
-                if let Outcome::Checkpoint(checkpoint) = outcome {
+                if let Outcome::Checkpoint(checkpoint) | Outcome::Moved(checkpoint) = outcome {
+                    received.has_moved = matches!(outcome, Outcome::Moved(_));
                     received.checkpoint = Some((checkpoint, received.output));
                     pending.lock().answered(checkpoint.input);
                 }

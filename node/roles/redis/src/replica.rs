@@ -51,13 +51,12 @@ struct Inner {
 }
 
 /// Closes a term when dropped, also if the actor is stopped or panics.
-struct Leading<'a>(&'a Replica);
+struct Leading<'a>(&'a Replica, &'a Term);
 
 impl Drop for Leading<'_> {
     fn drop(&mut self) {
-        if let Some(term) = self.0.0.term.send_replace(None) {
-            term.close();
-        }
+        self.0.0.term.send_replace(None);
+        self.1.close();
     }
 }
 
@@ -197,6 +196,11 @@ impl Replica {
     /// Leaves `follower` empty unless its memory still matches the log.
     async fn lead(&self, follower: &mut Option<Follower>) -> Result<(), ReplicaError> {
         let Some(current) = follower else { return Ok(()) };
+        // A term that began during a handover would take the subscribers of the next primary.
+        let mut tenant = self.shard().tenant().await;
+        if !self.shard().state().borrow().is_primary() {
+            return Ok(());
+        }
         let new_writer = || Writer::new(&current.reader, rand::random(), self.0.config.journal);
         let mut writer = new_writer();
         // An empty record fences the previous primary, and proves that none of its is missing.
@@ -209,16 +213,26 @@ impl Replica {
             }
             claimed => claimed?,
         }
-        let Some(Follower { store, receipts, scripts, .. }) = follower.take() else {
+        let Some(Follower { store, receipts, scripts, pubsub, .. }) = follower.take() else {
             return Ok(());
         };
         let primary = Primary::new(&self.0.config.app, store, scripts.sources());
         let term = Arc::new(Term::new(primary, receipts, self.shard().activity().clone()));
-        let mut leader = Leader::new(self, &term, writer, scripts);
-        let leading = Leading(self);
+        let mut leader = Leader::new(self, &term, writer, (scripts, pubsub));
+        let leading = Leading(self, &term);
         self.0.term.send_replace(Some(Arc::clone(&term)));
         tracing::info!("this replica is the primary");
-        let result = leader.run().await;
+        let hand_over = async {
+            tenant.evicted().await;
+            self.0.term.send_replace(None);
+            term.end().await;
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            biased;
+            result = leader.run() => result,
+            never = hand_over => never,
+        };
         drop(leading);
         *follower = leader.into_follower();
         let reason = result.as_ref().err().map(tracing::field::display);

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::link::{ACCEPTED, Header, Purpose};
+use crate::primary::Link;
 use crate::relay;
 use crate::replica::Replica;
 
@@ -160,8 +161,9 @@ impl Shared {
         let term = timeout(TERM_TIMEOUT, replica.term()).await?.ok_or(io::ErrorKind::NotFound)?;
         link.write_u8(ACCEPTED).await?;
         match purpose {
-            Purpose::Session { connection, address, resume } => {
-                term.serve(self.users(), (connection, address, resume), link).await;
+            Purpose::Session { connection, address, resume, subscriber } => {
+                let session = Link { connection, subscriber, ..Link::default() };
+                term.serve(self.users(), (session, address, resume), link).await;
                 Ok(())
             }
             Purpose::Recover(from) => term.recover(from, link).await,

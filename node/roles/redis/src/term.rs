@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use rung_net::Stream;
-use rung_resp::{Checkpoint, Labels, SessionProgress};
+use rung_resp::{Checkpoint, Labels, Subscriber};
 use rung_runtime::Activity;
 use rung_scram::Users;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
@@ -16,7 +17,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::link::{Frame, MAX_OUTPUT_BYTES, Outcome, Unanswered};
-use crate::primary::{Primary, SLOW_CLIENT_TIMEOUT};
+use crate::primary::{Link, Primary, SLOW_CLIENT_TIMEOUT};
 use crate::receipts::Receipts;
 
 /// The buffer between a connection and its session, in each direction.
@@ -26,6 +27,8 @@ pub const MIN_READ_BYTES: usize = 2 << 10;
 const MAX_PENDING_BYTES: usize = 4 << 20;
 /// How long a session may take to notice that its connection is closed.
 const SESSION_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a handover waits for slow subscribers, which are then closed.
+const SUBSCRIBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Output that awaits a round. A send releases it, and a drop discards it.
 pub type Waiter = oneshot::Sender<()>;
@@ -40,8 +43,13 @@ pub struct Term {
     waiters: Mutex<Option<Vec<Waiter>>>,
     receipts: Mutex<Receipts>,
     /// By connection. A send stops the session, which holds the receiver until it has stopped.
-    sessions: Mutex<HashMap<u64, watch::Sender<()>>>,
+    sessions: Mutex<HashMap<u64, (watch::Sender<()>, Link)>>,
     activity: Activity,
+    /// Whether the cluster has reached [`crate::HAND_OVER_FORMAT`].
+    pub can_hand_over: AtomicBool,
+    /// The subscribers whose relays have all of their output.
+    moved: Mutex<Vec<Subscriber>>,
+    is_ending: AtomicBool,
 }
 
 impl Term {
@@ -53,7 +61,34 @@ impl Term {
             receipts: Mutex::new(receipts),
             sessions: Mutex::default(),
             activity,
+            can_hand_over: AtomicBool::new(false),
+            moved: Mutex::default(),
+            is_ending: AtomicBool::new(false),
         }
+    }
+
+    /// Prepares a planned handover: stops all commands, sends the subscribers their remaining
+    /// messages, and requests the last round.
+    pub async fn end(&self) {
+        self.primary.drop_inherited();
+        self.primary.pause();
+        let _ = timeout(SUBSCRIBER_TIMEOUT, async {
+            // A session leaves its channels before its last frame is sent.
+            while self.primary.access(|state| state.channels.topics().next().is_some())
+                == Some(true)
+                || self.sessions.lock().values().any(|(_, link)| link.moved.get().is_some())
+            {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        })
+        .await;
+        self.is_ending.store(true, Ordering::Relaxed);
+        self.wake.notify_one();
+    }
+
+    /// The subscribers for the last round, once that is due.
+    pub fn take_moved(&self) -> Option<Vec<Subscriber>> {
+        self.is_ending.load(Ordering::Relaxed).then(|| std::mem::take(&mut *self.moved.lock()))
     }
 
     /// Must be called before the round's effects are taken.
@@ -71,7 +106,7 @@ impl Term {
     /// from the next primary what became of it.
     pub fn close(&self) {
         *self.waiters.lock() = None;
-        self.sessions.lock().values().for_each(|stop| stop.send_replace(()));
+        self.sessions.lock().values().for_each(|(stop, _)| stop.send_replace(()));
     }
 
     /// Waits until everything executed so far is committed, and known to be the newest state.
@@ -87,17 +122,15 @@ impl Term {
     pub async fn serve(
         &self,
         users: Arc<Users>,
-        (connection, from, resume): (u64, String, Option<(Checkpoint, Labels)>),
-        link: &mut Stream,
+        (link, from, resume): (Link, String, Option<(Checkpoint, Labels)>),
+        stream: &mut Stream,
     ) {
         let (stop, stopped) = watch::channel(());
-        self.sessions.lock().insert(connection, stop);
+        self.sessions.lock().insert(link.connection, (stop, link.clone()));
         if self.waiters.lock().is_some() {
             let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
-            let progress = SessionProgress::default();
-            let id = (connection, progress.clone());
-            let mut session = pin!(self.primary.serve(users, id, from, resume, theirs));
-            let mut transfer = pin!(self.transfer(link, mine, progress, stopped.clone()));
+            let mut session = pin!(self.primary.serve(users, link.clone(), from, resume, theirs));
+            let mut transfer = pin!(self.transfer(stream, mine, &link, stopped.clone()));
             let result = tokio::select! {
                 biased;
                 result = &mut transfer => {
@@ -110,14 +143,14 @@ impl Term {
                 tracing::debug!(%error, "a connection was closed");
             }
         }
-        self.sessions.lock().remove(&connection);
+        self.sessions.lock().remove(&link.connection);
     }
 
     /// Sends the committed output that an interrupted session's client has not received. That
     /// session executes nothing afterwards.
     pub async fn recover(&self, from: Unanswered, link: &mut Stream) -> io::Result<()> {
         let session = self.sessions.lock().get(&from.connection).cloned();
-        if let Some(stop) = session {
+        if let Some((stop, _)) = session {
             stop.send_replace(());
             stop.closed().await;
         }
@@ -135,12 +168,12 @@ impl Term {
 
     async fn transfer(
         &self,
-        link: &mut Stream,
+        stream: &mut Stream,
         pipe: DuplexStream,
-        progress: SessionProgress,
+        link: &Link,
         stopped: watch::Receiver<()>,
     ) -> io::Result<()> {
-        let (from_client, to_client) = tokio::io::split(link);
+        let (from_client, to_client) = tokio::io::split(stream);
         let (from_session, to_session) = tokio::io::split(pipe);
         let requests = async {
             // The replies to the last requests are still sent.
@@ -149,7 +182,7 @@ impl Term {
         };
         tokio::select! {
             biased;
-            result = self.pass_replies(from_session, to_client, progress, stopped) => result,
+            result = self.pass_replies(from_session, to_client, link, stopped) => result,
             never = requests => never,
         }
     }
@@ -174,24 +207,34 @@ impl Term {
         &self,
         mut session: impl AsyncRead + Unpin,
         mut client: impl AsyncWrite + Unpin,
-        progress: SessionProgress,
+        link: &Link,
         mut stopped: watch::Receiver<()>,
     ) -> io::Result<()> {
         let (mut buffer, mut encoded, mut total) = (Vec::new(), Vec::new(), 0);
-        let mut guard = None;
+        let (mut guard, progress, mut pins) = (None, &link.progress, link.pinned.subscribe());
         loop {
-            let length = tokio::select! {
+            let (length, pinned) = tokio::select! {
                 biased;
                 _ = stopped.changed() => return Ok(()),
-                length = read(&mut session, &mut buffer) => length?,
+                length = read(&mut session, &mut buffer) => (length?, None),
+                Ok(()) = pins.changed(), if self.can_hand_over.load(Ordering::Relaxed) => {
+                    let Some(pinned) = pins.borrow_and_update().clone() else { continue };
+                    (0, Some(pinned))
+                }
             };
             total += length as u64;
             let (checkpoint, labels) = progress.after(total);
             let has_state = checkpoint.is_none() && progress.has_state();
             self.activity.update(&mut guard, has_state.then_some(Duration::ZERO));
-            let mut outcome = Outcome::Closed;
-            if length > 0 {
+            let is_last = length == 0 && pinned.is_none();
+            let moved =
+                link.moved.get().filter(|_| is_last && self.can_hand_over.load(Ordering::Relaxed));
+            let mut outcome = moved.map_or(Outcome::Closed, |(_, it)| Outcome::Moved(*it));
+            if !is_last {
                 outcome = checkpoint.map_or(Outcome::Continues, Outcome::Checkpoint);
+                if let Some(pinned) = pinned {
+                    (buffer, outcome) = pinned;
+                }
                 self.barrier().await?;
             }
             let sequence = self.receipts().sequence();
@@ -201,7 +244,8 @@ impl Term {
                 sent = timeout(SLOW_CLIENT_TIMEOUT, client.write_all(&encoded)) => sent??,
                 _ = stopped.changed() => return Ok(()),
             }
-            if length == 0 {
+            if is_last {
+                self.moved.lock().extend(moved.map(|(subscriber, _)| subscriber.clone()));
                 return Ok(());
             }
         }

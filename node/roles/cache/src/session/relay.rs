@@ -19,6 +19,30 @@ pub const VIEW: &[u8] = b"rung.view";
 pub const TRY_AGAIN: &str =
     "TRYAGAIN the cache nodes changed while the command ran on several of them; repeat it";
 
+/// The refusal of a command. That of an XREAD ends with its IDs, because this node may have pinned
+/// a `$` while the command was blocked.
+pub(super) fn try_again(spec: &Spec, args: Args) -> String {
+    let keys = table::key_places(spec, args);
+    let ids = args.from(args.len() - keys.len());
+    let is_id = |id: &[u8]| !id.is_empty() && id.iter().all(|it| matches!(it, b'0'..=b'9' | b'-'));
+    let ids: Option<Vec<_>> =
+        ids.map(|id| is_id(id).then(|| String::from_utf8_lossy(id))).collect();
+    match ids.filter(|_| spec.name == "xread") {
+        Some(ids) => format!("{TRY_AGAIN} {}", ids.join(" ")),
+        None => TRY_AGAIN.to_owned(),
+    }
+}
+
+/// An XREAD with the IDs from its [refusal](try_again), if that has some.
+pub fn with_pinned_ids(args: Args, refusal: &[u8]) -> Option<OwnArgs> {
+    let ids = refusal.get(1 + TRY_AGAIN.len()..)?.trim_ascii_end().strip_prefix(b" ")?;
+    let ids = Vec::from_iter(ids.split(|byte| *byte == b' '));
+    let mut pinned =
+        OwnArgs::of(args.from(0).take(args.len().checked_sub(2 * ids.len())? + ids.len()));
+    ids.into_iter().for_each(|id| pinned.push(id));
+    Some(pinned)
+}
+
 /// The node on whose behalf a session runs.
 #[derive(Clone, Copy)]
 pub struct Origin {

@@ -37,6 +37,28 @@ fn a_stream_moves_with_its_groups_and_its_blocked_consumer() {
 }
 
 #[test]
+fn a_blocked_xread_keeps_its_position_when_the_stream_moves() {
+    let nodes = Nodes::with_owner(2);
+    nodes.client(1).ask("XADD log 1 old 1");
+    // One reader is on another node, and one on the owner.
+    let mut readers = [nodes.client(0), nodes.client(1)];
+    readers.iter_mut().for_each(|reader| reader.say("XREAD BLOCK 0 STREAMS log $"));
+    await_blocked(&mut [nodes.client(1)], 2);
+    // The entry is on its way before the readers can block again.
+    let change = nodes.change(&members([(3, 2)]));
+    let mut writer = nodes.client(2);
+    nodes.apply(2, &change);
+    writer.say("XADD log 2 new 1");
+    nodes.apply(1, &change);
+    nodes.apply(0, &change);
+    assert_eq!(writer.hear(), Reply::text("2-0"));
+    for mut reader in readers {
+        let entries = format!("{:?}", reader.hear());
+        assert!(entries.contains("2-0") && !entries.contains("1-0"), "{entries}");
+    }
+}
+
+#[test]
 fn a_restarted_node_learns_the_setting_of_keyspace_events() {
     let nodes = Nodes::with_owner(2);
     nodes.stop_node(2);

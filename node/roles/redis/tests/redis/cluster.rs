@@ -66,15 +66,18 @@ impl Cluster {
             primary.is_some()
         })
         .await;
-        for node in connected().map(|at| &self.nodes[at]) {
-            node.server.set_apps(vec![App {
-                name: "app".to_owned(),
-                verifier: self.verifier.clone(),
-                primary: primary.map(|at| self.nodes[at].id),
-                replica: Some(node.replica.clone()),
-            }]);
-        }
+        connected().for_each(|node| self.route(node, primary.unwrap()));
         primary.unwrap()
+    }
+
+    /// Routes the clients of one node to another.
+    pub fn route(&self, node: usize, primary: usize) {
+        self.nodes[node].server.set_apps(vec![App {
+            name: "app".to_owned(),
+            verifier: self.verifier.clone(),
+            primary: Some(self.nodes[primary].id),
+            replica: Some(self.nodes[node].replica.clone()),
+        }]);
     }
 
     /// Waits for clients, and routes them to the new primary if a busy machine causes an election.

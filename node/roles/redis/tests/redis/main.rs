@@ -6,6 +6,7 @@ mod client;
 mod cluster;
 mod commands;
 mod effects;
+mod hand_over;
 mod journal;
 mod replication;
 mod scripts;

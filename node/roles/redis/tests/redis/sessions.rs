@@ -76,7 +76,7 @@ async fn a_session_with_state_that_cannot_move_is_closed() {
     let cluster = Cluster::start(Limits::default()).await;
     cluster.promote(1).await;
     let mut tied = Vec::new();
-    for command in ["MULTI", "WATCH key", "SUBSCRIBE news", "CLIENT TRACKING ON", "QUIT"] {
+    for command in ["MULTI", "WATCH key", "CLIENT TRACKING ON", "QUIT"] {
         tied.push((command, cluster.client(0).await));
         tied.last_mut().unwrap().1.call(command).await;
     }

@@ -139,7 +139,7 @@ impl<T: Transport> Connection<T> {
         abort: impl Future<Output = ()>,
     ) -> io::Result<bool> {
         self.send_replies(session, Some(self.input.offset(true))).await?;
-        let Waiting { number, mut answer, patience, is_muted, .. } = waiting;
+        let Waiting { number, mut answer, patience, is_muted, pinned, .. } = waiting;
         let patience = patience.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
         let outcome = async {
             let has_timed_out = tokio::select! {
@@ -153,7 +153,12 @@ impl<T: Transport> Connection<T> {
         match self.while_open(outcome).await {
             Some(Ok(Ok(reply))) => session.reply.out.extend_from_slice(&reply),
             // A command that was interrupted gets no reply, and runs again.
-            Some(Ok(Err(_))) => self.input.rewind(),
+            Some(Ok(Err(_))) => {
+                if let Some(pinned) = pinned {
+                    self.input.replace_last(pinned.args());
+                }
+                self.input.rewind();
+            }
             Some(Err(true)) => session.reply.null_array(),
             Some(Err(false)) | None => {
                 give_up(number);

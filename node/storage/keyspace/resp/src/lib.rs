@@ -22,10 +22,12 @@ pub use protocol::{
     Args, Outcome, OwnArgs, Refusal, Reply, SLOTS, Span, frames, integer, is, slot, write_request,
 };
 pub use session::{
-    Commands, EVENTS, Input, Labels, Login, Session, SessionProgress, Step, Waiting, find_user,
+    Commands, EVENTS, Input, Labels, Login, Session, SessionProgress, Step, Subscriber, Waiting,
+    find_user,
 };
 pub use state::channels::{BROADCAST, Mailbox};
 pub use state::copies::CHANNEL as INVALIDATION_CHANNEL;
+pub use state::events::Classes as EventClasses;
 pub use state::scripts::{FLUSH_CHANNEL, ScriptChange};
 pub use state::subscribers::Topic;
 pub use state::waiters::Waiter;

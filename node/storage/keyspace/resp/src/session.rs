@@ -22,14 +22,15 @@ pub use self::config::EVENTS;
 use self::listening::{Listening, Target};
 pub use self::login::{Login, find_user};
 use self::resume::Resumable;
-pub use self::resume::{Labels, SessionProgress};
+pub use self::resume::{Labels, SessionProgress, Subscriber};
 pub use self::steps::{Input, Step, Waiting};
 use self::tracking::Tracking;
 pub use self::transaction::Commands;
 use self::transaction::Transaction;
 use crate::commands::DATABASES;
+use crate::commands::streams::read::pin_ids;
 use crate::commands::table::{self, Own, Run, Spec};
-use crate::protocol::{Args, Reply, integer, is};
+use crate::protocol::{Args, OwnArgs, Reply, integer, is};
 use crate::state::waiters::{ClientId, Waiter};
 use crate::state::{ClientInfo, State, now};
 
@@ -166,9 +167,11 @@ impl Session {
 
     fn wait(&mut self, spec: &'static Spec, args: Args, timeout: u64, state: &mut State) -> Step {
         let (sender, answer) = oneshot::channel();
+        let pinned = (spec.name == "xread" && args.from(1).any(|word| word == b"$"))
+            .then(|| pin_ids(&mut state.store, self.database, args));
         let number = state.wait(Waiter {
             client: self.client,
-            args: args.to_owned(),
+            args: pinned.as_ref().map_or(args, OwnArgs::args).to_owned(),
             spec,
             database: self.database,
             protocol: self.reply.protocol,
@@ -178,7 +181,7 @@ impl Session {
         let patience = (timeout > 0).then(|| Duration::from_millis(timeout));
         let places = table::key_places(spec, args).into_iter();
         let keys = places.map(|place| args.at(place).into()).collect();
-        Step::Wait(Waiting { number, answer, patience, keys, is_muted: false })
+        Step::Wait(Waiting { number, answer, patience, keys, is_muted: false, pinned })
     }
 
     /// Before a client has said who it is, it can do nothing else.

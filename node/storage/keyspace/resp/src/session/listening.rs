@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::commands::subcommands::help;
 use crate::protocol::{Args, Refusal};
-use crate::session::Session;
+use crate::session::{Session, Subscriber};
 use crate::state::State;
 use crate::state::channels::{Mailbox, Message, sharded};
 
@@ -44,6 +45,10 @@ impl Listening {
         self.names.each_ref().map(BTreeSet::len)
     }
 
+    pub fn names(&self) -> [Vec<Bytes>; 3] {
+        self.names.each_ref().map(|names| names.iter().cloned().map(Bytes::from).collect())
+    }
+
     /// Where messages for the client go.
     pub fn mailbox(&mut self) -> &Mailbox {
         &self.mailbox.get_or_insert_with(Mailbox::new).0
@@ -59,6 +64,25 @@ impl Listening {
 }
 
 impl Session {
+    pub fn is_listening(&self) -> bool {
+        self.listening.is_listening()
+    }
+
+    /// Takes over subscriptions from the previous primary, without confirming them.
+    pub fn resubscribe(&mut self, subscriber: &Subscriber, state: &mut State) {
+        for (target, names) in Target::ALL.into_iter().zip(&subscriber.names) {
+            for name in names {
+                self.listen(name, target, state);
+            }
+        }
+    }
+
+    fn listen(&mut self, name: &[u8], target: Target, state: &mut State) {
+        let (mailbox, is_pattern) = (self.listening.mailbox(), target == Target::Pattern);
+        state.channels.listen(self.id, &target.registered(name), is_pattern, mailbox);
+        self.listening.names[target as usize].insert(name.into());
+    }
+
     /// Confirms a command for one name.
     fn tell_listening(&mut self, args: Args, target: Target, name: Option<&[u8]>) {
         let [channels, patterns, shards] = self.listening.counts();
@@ -70,9 +94,7 @@ impl Session {
 
     pub(super) fn subscribe(&mut self, args: Args, target: Target, state: &mut State) {
         for name in args.from(1) {
-            let (mailbox, is_pattern) = (self.listening.mailbox(), target == Target::Pattern);
-            state.channels.listen(self.id, &target.registered(name), is_pattern, mailbox);
-            self.listening.names[target as usize].insert(name.into());
+            self.listen(name, target, state);
             self.tell_listening(args, target, Some(name));
         }
         self.tell_info(state);

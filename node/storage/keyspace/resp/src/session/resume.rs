@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Args;
 use crate::session::clients::Replies;
-use crate::session::{Session, Step};
+use crate::session::{Input, Session, Step};
 use crate::state::{Checkpoint, Receipt, State};
 
 /// How a client has identified itself for `CLIENT LIST`.
@@ -19,6 +20,14 @@ pub struct Labels {
     name: String,
     library: String,
     version: String,
+}
+
+/// The subscriptions of a session that continues on the next primary.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Subscriber {
+    pub connection: u64,
+    /// Channels, patterns and shard channels.
+    pub(super) names: [Vec<Bytes>; 3],
 }
 
 /// What a session has sent so far.
@@ -75,11 +84,26 @@ impl Session {
         (self.info.name, self.info.library, self.info.version) = (name, library, version);
     }
 
+    /// Appends a subscriber's queued messages to its output, and returns what the next primary
+    /// needs. `None` if it has missed a message, or has other state that cannot move.
+    pub fn hand_over(&mut self, input: &Input) -> Option<(Subscriber, Checkpoint)> {
+        while let Some(message) = self.listening.messages().and_then(|it| it.try_recv().ok()) {
+            message.write(&mut self.reply);
+        }
+        let checkpoint = self.position(input.offset(false))?;
+        let (connection, names) = (self.resumable.as_ref()?.connection, self.listening.names());
+        (!self.listening.has_lost()).then_some((Subscriber { connection, names }, checkpoint))
+    }
+
     fn checkpoint(&self, input: u64) -> Option<Checkpoint> {
+        self.position(input).filter(|_| !self.is_listening())
+    }
+
+    /// A checkpoint, if the session has no other state than subscriptions.
+    fn position(&self, input: u64) -> Option<Checkpoint> {
         let is_plain = self.user.is_some()
             && self.transaction.queued().is_none()
             && !self.transaction.is_watching()
-            && !self.listening.is_listening()
             && !self.tracking.is_on()
             && self.replies == Replies::On;
         let (database, protocol) = (self.database, self.reply.protocol);

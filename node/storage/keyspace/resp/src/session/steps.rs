@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
-use crate::protocol::{Args, Progress, Span, parse};
+use crate::protocol::{Args, OwnArgs, Progress, Span, parse, write_request};
 use crate::session::{Login, Session};
 
 /// Commands that are carried out before others get their turn.
@@ -77,6 +77,27 @@ impl Input {
         self.done = self.last;
     }
 
+    /// The last command. Not valid after [`Input::tidy`].
+    pub fn last_args(&self) -> Args<'_> {
+        Args::new(&self.buffer, &self.spans)
+    }
+
+    /// The offsets of the last command in all requests.
+    pub fn last_range(&self) -> std::ops::Range<u64> {
+        self.offset(true)..self.offset(false)
+    }
+
+    /// Replaces the last command, which must then be [rewound](Input::rewind).
+    pub fn replace_last(&mut self, args: Args) {
+        let mut request = Vec::new();
+        write_request(&mut request, args.from(0));
+        let rest = self.buffer.split_off(self.done);
+        self.buffer.truncate(self.last);
+        self.buffer.extend_from_slice(&request);
+        (self.done, self.needed) = (self.buffer.len(), 0);
+        self.buffer.extend_from_slice(&rest);
+    }
+
     /// The total length of the completed requests. The last one is not among them if it blocks.
     pub(crate) fn offset(&self, is_blocked: bool) -> u64 {
         self.discarded + if is_blocked { self.last } else { self.done } as u64
@@ -122,4 +143,7 @@ pub struct Waiting {
     pub keys: Vec<Box<[u8]>>,
     /// The client wants no reply.
     pub is_muted: bool,
+    /// For an XREAD with `$`, the command with the IDs that it stands for. A repetition of the
+    /// original would miss the entries that were added meanwhile.
+    pub pinned: Option<OwnArgs>,
 }

@@ -6,8 +6,8 @@ use rung_cache::{Key, Kind, Value};
 use rung_proto::NodeId;
 use tokio::sync::oneshot;
 
+use crate::commands::OwnKey;
 use crate::commands::table::{self, Spec};
-use crate::commands::{OwnKey, streams};
 use crate::protocol::{Args, Outcome, OwnArgs, Refusal, Reply};
 use crate::state::{Receipt, State};
 
@@ -119,11 +119,7 @@ impl State {
     }
 
     /// Lets a command wait. The number is for [`State::give_up`].
-    pub fn wait(&mut self, mut waiter: Waiter) -> u64 {
-        if waiter.spec.name == "xread" {
-            let args = waiter.args.args();
-            waiter.args = streams::read::pin_ids(&mut self.store, waiter.database, args);
-        }
+    pub fn wait(&mut self, waiter: Waiter) -> u64 {
         self.waiters.last += 1;
         let number = self.waiters.last;
         for key in keys(&waiter) {
