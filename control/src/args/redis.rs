@@ -23,6 +23,22 @@ pub enum RedisCommand {
         /// App name
         app: String,
     },
+    /// Choose whether an app's REDIS_URL and CACHE_URL end in /0, and restart the app
+    #[command(
+        after_help = "A /0 overrides the database numbers that an app such as Laravel configures.\n\
+        No keys are moved: without it, the app may look for them in another database.\n\n\
+        Example:\n  \
+        ctl redis set-url shop --database none"
+    )]
+    SetUrl {
+        /// App name
+        app: String,
+        /// The database that the URLs select
+        #[arg(long, value_parser = ["none", "0"])]
+        database: String,
+        #[command(flatten)]
+        options: super::ChangeOptions,
+    },
     /// Copy keys between an app's Redis and an outside Redis or Valkey server, or another app
     #[command(
         after_help = "Copies all databases, with TTLs and the consumer groups of streams. It does not\n\

@@ -2,11 +2,13 @@
 
 mod copy;
 
+use rung_api::Change;
 use rung_api::endpoints::{GetRedisUrl, ListRedis};
 use rung_proto::{Code, Failure};
 
 use crate::args::{AppFilter, RedisCommand};
 use crate::client::Client;
+use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::redis;
 
@@ -29,6 +31,10 @@ pub async fn run(screen: &Screen, client: &Client, command: RedisCommand) -> Res
         }
         RedisCommand::Cp(arguments) => {
             return Ok(Box::pin(copy::run(screen, client, arguments)).await?);
+        }
+        RedisCommand::SetUrl { app, database, options } => {
+            let change = Change::SetRedisUrl { app, bare: database == "none" };
+            return mutation::run(screen, client, change, &options).await;
         }
         RedisCommand::Url { app } => {
             let url = client.fetch(GetRedisUrl::new(&app)).await?;

@@ -67,6 +67,12 @@ pub enum Change {
     RemoveApp {
         app: String,
     },
+    /// Removes the `/0` from `REDIS_URL` and `CACHE_URL` or adds it, with a rolling restart. Since
+    /// format 22.
+    SetRedisUrl {
+        app: String,
+        bare: bool,
+    },
     /// Replaces the passwords of all stores of an app, with a rolling restart.
     RotatePasswords {
         app: String,

@@ -32,6 +32,7 @@ mod placement;
 mod processes;
 mod projects;
 mod recovery;
+mod redis_urls;
 mod restores;
 mod retained_env;
 mod retention;
@@ -267,6 +268,7 @@ impl Attempt<'_> {
             Command::ReplaceVerifiers { app, verifiers } => {
                 self.replace_verifiers(app, verifiers)?
             }
+            Command::SetBareUrl { app, role, on } => self.set_bare_url(app, *role, *on),
             Command::OrphanStores { app } => self.orphan_stores(app),
             Command::DrainInstance { id } => self.drain_instance(*id, false),
             Command::RetireInstance { id } => self.drain_instance(*id, true),

@@ -37,6 +37,7 @@ mod operators;
 pub(crate) mod previews;
 mod projects;
 mod recovery;
+mod redis_urls;
 mod regions;
 mod registrar;
 mod restart;
@@ -118,6 +119,7 @@ pub fn plan(
             apps::set_env(app, !no_rollback, prepared, state, view)
         }
         Change::Restart { app } => restart::restart(app, prepared, state, view),
+        Change::SetRedisUrl { app, bare } => redis_urls::set(app, *bare, prepared, state, view),
         Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),
         Change::RemoveApp { app } => apps::remove_app(app, state),
         Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),

@@ -68,6 +68,7 @@ pub mod name_servers;
 pub mod operation;
 pub mod passwords;
 pub(crate) mod projects;
+pub mod redis_urls;
 pub mod regions;
 pub mod release_history;
 pub mod restore;

@@ -69,6 +69,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::Rollback { app, .. }
         | Change::SetEnv { app, .. }
         | Change::Restart { app }
+        | Change::SetRedisUrl { app, .. }
         | Change::RotatePasswords { app }
         | Change::SetMaintenance { app, .. }
         | Change::SetBlocked { app, .. }

@@ -229,6 +229,10 @@ fn redis_is_linearizable_while_primaries_are_killed_cut_off_and_replaced() {
     primary(&cluster);
     cluster.ctl(&["redis", "show"]).expect(0).saying("hello").saying("LIMIT");
     cluster.ctl(&["redis", "url", "other"]).expect(5).saying("other has no Redis");
+    assert!(urls[0].ends_with(":6381"), "{}", urls[0]);
+    cluster.ctl(&["redis", "set-url", APP, "--database", "0"]).expect(0);
+    let variable = cluster.ctl(&["run", APP, "--no-tty", "--", "printenv", "REDIS_URL"]);
+    variable.expect(0).saying(":6381/0");
     cluster.ctl(&["can-lose", "n1", "n2"]).expect(1).saying("its Redis");
 
     for _ in 0..size(1, 5) {

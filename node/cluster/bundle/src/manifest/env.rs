@@ -132,6 +132,7 @@ impl UrlPart {
             UrlPart::Host => Some(host.trim_matches(['[', ']']).to_owned()),
             UrlPart::Port => Some(port.to_owned()),
             UrlPart::Address => Some(address.to_owned()),
+            UrlPart::Name if name.is_empty() && scheme == "redis" => Some("0".to_owned()),
             UrlPart::Name => percent_decode(name),
         }
     }
@@ -286,6 +287,7 @@ mod tests {
         };
         assert_eq!(resolve(&[("URL", "a://b:1")]).as_deref(), Ok("b"));
         assert_eq!(resolve(&[("URL", "secret")]), Err(ResolveError::NotUrl("URL".into())));
+        assert_eq!(UrlPart::Name.of("redis://b:1").as_deref(), Some("0"));
         assert_eq!(resolve(&[]), Err(ResolveError::Unset("URL".into())));
         let manifest = read("U = { template = 'x://${U.address}/$$1' }").unwrap();
         let value = manifest.env_refs["U"].resolve(&[("U".into(), "a://b:1/0".into())].into());

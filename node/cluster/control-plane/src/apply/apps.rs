@@ -119,7 +119,11 @@ impl Attempt<'_> {
             }
             Command::SetVerifier { app, role, verifier } => {
                 let mut app = self.app(app)?;
-                app.verifiers.insert(*role, verifier.clone());
+                let is_new = app.verifiers.insert(*role, verifier.clone()).is_none();
+                if is_new && *role == rung_proto::Role::Cache {
+                    app.has_bare_cache_url =
+                        self.machine.state.format >= crate::state::redis_urls::FORMAT;
+                }
                 self.put_app(app);
                 Ok(())
             }

@@ -186,6 +186,8 @@ impl Attempt<'_> {
             created_ms: self.proposal.at_ms,
             verifier: verifier.to_owned(),
             password: Default::default(),
+            has_bare_url: kind == StoreKind::Redis
+                && self.machine.state.format >= crate::state::redis_urls::FORMAT,
             shards: [(0, shard)].into(),
             replica_count: None,
             archive: None,

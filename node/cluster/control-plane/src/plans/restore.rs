@@ -413,6 +413,12 @@ impl Planner<'_> {
         vec![self.change(store, DatabaseCommand::Configure { settings })]
     }
 
+    /// A store that a restore creates gets the URL that it had in the backup.
+    fn url(&self, role: rung_proto::Role, on: bool) -> Option<Command> {
+        let command = Command::SetBareUrl { app: self.request.name.clone(), role, on };
+        (self.state.format >= command.format()).then_some(command)
+    }
+
     fn logins(&self) -> impl Iterator<Item = Command> {
         let logins = self.prepared.logins.iter();
         logins
@@ -437,6 +443,9 @@ impl Planner<'_> {
         let count = existing.map_or(store.replica_count, |it| it.replica_count);
         commands
             .extend(count.map(|_| self.change(store, DatabaseCommand::SetReplicaCount { count })));
+        if existing.is_none() && kind == StoreKind::Redis {
+            commands.extend(self.url(role, false));
+        }
         let locale = store.postgres.locale.map(|locale| DatabaseCommand::SetLocale { locale });
         commands.extend(locale.map(|change| self.change(store, change)));
         if let Some(major) = store.postgres.major {
@@ -463,6 +472,9 @@ impl Planner<'_> {
         for (role, verifier) in self.prepared.verifiers.clone() {
             if rules(role).credential == Some(Credential::App) {
                 commands.push(Command::SetVerifier { app: name.clone(), role, verifier });
+                if self.state.has_bare_url(name, role).is_none() {
+                    commands.extend(self.url(role, saved.has_bare_cache_url));
+                }
             }
         }
         commands.extend(self.logins());

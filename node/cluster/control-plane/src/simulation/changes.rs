@@ -54,6 +54,7 @@ generators! { any;
     1 RemoveAppAndData { app: any.app(), backup: None }
     3 RemoveVolume { app: any.app(), accept_data_loss: any.flag() }
     1 RotatePasswords { app: any.app() }
+    1 SetRedisUrl { app: any.app(), bare: any.flag() }
     1 SetMaintenance { app: any.app(), on: any.flag() }
     1 SetBlocked { app: any.app(), networks: parse(json!(["192.0.2.0/24"])), on: any.flag() }
     1 ScaleWeb { app: Some(any.app()), count: any.count() }
@@ -268,6 +269,7 @@ impl World {
             }
             Change::SetEnv { app, .. }
             | Change::Restart { app }
+            | Change::SetRedisUrl { app, .. }
             | Change::RotatePasswords { app }
                 if self.state().apps.get(app).is_some_and(|it| it.current.is_some()) =>
             {

@@ -138,6 +138,9 @@ pub struct AppRecord {
     /// Password verifiers for the roles that it has used and that have no store of their own.
     #[serde(flatten, with = "verifier_fields")]
     pub verifiers: ByRole,
+    /// See [`crate::state::redis_urls`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_bare_cache_url: bool,
     /// Being taken down: wants no instance any more.
     #[serde(default)]
     pub removing: bool,

@@ -267,6 +267,12 @@ pub enum Command {
         app: String,
         verifiers: crate::state::bindings::ByRole,
     },
+    /// Changes the URL of an app's Redis or cache; see [`crate::state::redis_urls`].
+    SetBareUrl {
+        app: String,
+        role: Role,
+        on: bool,
+    },
     /// Marks the stores of an app that is being removed.
     OrphanStores {
         app: String,

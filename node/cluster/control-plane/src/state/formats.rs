@@ -161,6 +161,7 @@ impl Command {
             }
             Command::SetMaintenance { .. } => 11,
             Command::SetPageResult { .. } => rung_api::page::FORMAT,
+            Command::SetBareUrl { .. } => crate::state::redis_urls::FORMAT,
             Command::SetBlocked { .. } => BLOCK_FORMAT,
             Command::Backup(BackupCommand::PutApp(app)) if !app.blocked.is_empty() => BLOCK_FORMAT,
             Command::SetScale { .. } | Command::SetWant { .. } => 2,

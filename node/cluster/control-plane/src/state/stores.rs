@@ -139,6 +139,9 @@ pub struct DatabaseRecord {
     pub verifier: String,
     #[serde(default, skip_serializing_if = "PasswordHistory::is_empty")]
     pub password: PasswordHistory,
+    /// See [`crate::state::redis_urls`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_bare_url: bool,
     pub shards: BTreeMap<u32, ShardRecord>,
     /// Overrides the role's count; see [`State::replica_count`].
     #[serde(default, skip_serializing_if = "Option::is_none")]

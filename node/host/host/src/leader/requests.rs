@@ -276,7 +276,7 @@ impl LeaderRequests {
             Change::SetEnv { app, set, unset, .. } => {
                 Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
-            Change::Restart { app } => self.prepare_restart(app),
+            Change::Restart { app } | Change::SetRedisUrl { app, .. } => self.prepare_restart(app),
             Change::RotatePasswords { app } => self.prepare_rotation(app),
             Change::DatabaseRole { database, name, change } => {
                 self.prepare_role(database, name, change)

@@ -69,11 +69,12 @@ impl CacheRole {
         let here = Arc::clone(&role);
         host.serve_calls(service::CACHE_MESSAGE, "cache-message", messages::handler(here))?;
         host.offers.client_ports.register(&role.port, REDIS_PORT.address(&host.settings));
+        let here = Arc::clone(&role);
         host.bindings.provide(Role::Cache, move |process| {
             let Some((password, address)) = process.password.zip(process.address) else {
                 return Vec::new();
             };
-            vec![("CACHE_URL", requests::url(process.app, password, address))]
+            vec![("CACHE_URL", requests::url(&here, process.app, password, address))]
         });
         Ok(role)
     }

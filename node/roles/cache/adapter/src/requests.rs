@@ -121,19 +121,12 @@ async fn top(role: &CacheRole, app: &str) -> Result<CacheTop, Failure> {
 async fn url_of(role: &CacheRole, app: &str) -> Result<CacheUrl, Failure> {
     server(role, app)?;
     let password = role.host.password(Role::Cache, app).await?;
-    Ok(CacheUrl { url: url(app, &password, crate::REDIS_PORT.address(&role.host.settings)) })
+    let address = crate::REDIS_PORT.address(&role.host.settings);
+    Ok(CacheUrl { url: url(role, app, &password, address) })
 }
 
 /// The URL for any program on this machine.
-pub fn url(app: &str, password: &str, address: SocketAddr) -> String {
-    format!("redis://{app}:{password}@{address}/0")
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn urls_are_those_that_clients_read() {
-        let url = super::url("photos", "secret", "127.0.0.11:6379".parse().unwrap());
-        assert_eq!(url, "redis://photos:secret@127.0.0.11:6379/0");
-    }
+pub fn url(role: &CacheRole, app: &str, password: &str, address: SocketAddr) -> String {
+    let path = role.host.control.state().redis_url_path(app, Role::Cache);
+    format!("redis://{app}:{password}@{address}{path}")
 }

@@ -54,9 +54,11 @@ impl RedisRole {
             }
         })?;
         host.offers.client_ports.register(&role.port, REDIS_PORT.address(&host.settings));
+        let here = Arc::clone(&role);
         host.bindings.provide(Role::Redis, move |process| {
             let login = process.password.zip(process.address);
-            Vec::from_iter(login.map(|(it, at)| ("REDIS_URL", requests::url(process.app, it, at))))
+            let url = login.map(|(it, at)| requests::url(&here, process.app, it, at));
+            Vec::from_iter(url.map(|url| ("REDIS_URL", url)))
         });
         Ok(role)
     }

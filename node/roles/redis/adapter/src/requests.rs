@@ -59,10 +59,11 @@ async fn url_of(role: &RedisRole, app: &str) -> Result<RedisUrl, Failure> {
     }
     let password = role.host.password(Role::Redis, app).await?;
     let address = role.host.offers.client_ports.address(Role::Redis).await?;
-    Ok(RedisUrl { url: url(app, &password, address) })
+    Ok(RedisUrl { url: url(role, app, &password, address) })
 }
 
 /// The URL for any program on this machine.
-pub fn url(app: &str, password: &str, address: SocketAddr) -> String {
-    format!("redis://{app}:{password}@{address}/0")
+pub fn url(role: &RedisRole, app: &str, password: &str, address: SocketAddr) -> String {
+    let path = role.host.control.state().redis_url_path(app, Role::Redis);
+    format!("redis://{app}:{password}@{address}{path}")
 }

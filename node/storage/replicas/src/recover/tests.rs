@@ -47,6 +47,7 @@ fn state(edit: impl FnOnce(&mut ShardRecord)) -> State {
     edit(&mut shard);
     let record = DatabaseRecord {
         replica_count: None,
+        has_bare_url: false,
         archive: None,
         next_shard: 0,
         staging: None,
