@@ -160,6 +160,22 @@ impl Template {
         &self.manifest.name
     }
 
+    /// Adds directories to `[volume]`, unless the app has several instances or stores them already.
+    pub fn add_volumes(&mut self, mut dirs: Vec<String>) {
+        let is_shared = self.manifest.workers.values().any(|it| it.instances.max > 1);
+        // A directory precedes those inside it.
+        dirs.sort();
+        for dir in dirs {
+            if is_shared || self.stores(&dir) || self.manifest.add_volume_dir(&dir).is_err() {
+                continue;
+            }
+            let section = self.table.entry("volume").or_insert_with(|| Table::new().into());
+            if let Value::Table(section) = section {
+                section.insert("dirs".to_owned(), self.manifest.volume_dirs().to_vec().into());
+            }
+        }
+    }
+
     /// Returns the `rung.toml` to deploy. The user's settings take precedence.
     ///
     /// # Errors
@@ -381,6 +397,24 @@ mod tests {
         let config = Config { volumes, ..Config::default() };
         let warnings = Template::read(text.as_bytes()).unwrap().warnings(&config);
         assert!(warnings[0].contains(r#"["/database"]"#), "{warnings:?}");
+    }
+
+    #[test]
+    fn the_volumes_of_an_image_are_added_only_for_a_single_instance() {
+        for (rest, expected) in [
+            ("", &["/data", "/log"][..]),
+            ("[volume]\ndirs = ['/own', '/data/a']", &["/own", "/data", "/log"]),
+            ("[files]\ndirs = ['/data']", &["/log"]),
+            ("[web]\ninstances = 2", &[]),
+            ("[worker.w]\ncommand = 'x'\ninstances = '0..4'", &[]),
+        ] {
+            let mut template = Template::read(format!("{HEAD}{rest}").as_bytes()).unwrap();
+            template.add_volumes(["/log", "/data/b", "/data", "/"].map(String::from).into());
+            let config = Config { command: vec!["x".into()], ..Config::default() };
+            let config = Config { workdir: "/".into(), ..config };
+            let text = template.complete(&config, &[Digest([7; 32])], Mode::Process).unwrap();
+            assert_eq!(parse_manifest(&text).unwrap().volume_dirs(), expected, "{rest}");
+        }
     }
 
     #[test]

@@ -73,4 +73,7 @@ pub struct UnsavedOptions {
     /// The instance whose files a new volume starts with, if several have some
     #[arg(long, value_name = "ID|none")]
     pub adopt: Option<String>,
+    /// Stop mounting a directory of the volume that rung.toml does not list; can be repeated
+    #[arg(long, value_name = "DIR")]
+    pub unmount: Vec<String>,
 }

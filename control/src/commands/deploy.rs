@@ -70,7 +70,8 @@ async fn deploy_app(
     let excluded = excluded.into_iter().chain(path.is_file().then_some(path));
     let mut source = ReleaseSource { commit: super::releases::commit(folder).await, image };
     let (packed, file) = if source.image.is_some() || rung_image::Template::applies_to(rung_toml) {
-        Box::pin(super::image::pack(screen, client, folder, rung_toml, &mut source.image, env_file))
+        let (image, unmount) = (&mut source.image, &unsaved.unmount);
+        Box::pin(super::image::pack(screen, client, folder, rung_toml, image, env_file, unmount))
             .await?
     } else {
         pack(screen, folder.clone(), rung_toml.clone(), excluded.collect()).await?
@@ -90,6 +91,7 @@ async fn deploy_app(
     };
     let mut request = crate::mutation::request(change);
     request.source = Some(Box::new(source));
+    request.guard.get_or_insert_default().unmount.clone_from(&unsaved.unmount);
     let mounts = packed.manifest.volume_dirs().iter().cloned().map(PlannedMount::App).collect();
     Box::pin(crate::unsaved::protect(
         screen,

@@ -6,11 +6,12 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use rung_api::endpoints::{ListReleases, ListStores};
 use rung_bundle::error_pages::MAX_PAGE_BYTES;
 use rung_bundle::manifest::{FILE_NAME, Image};
 use rung_bundle::{Limits, Manifest, PackError, Packed};
 use rung_image::{Config, Mode, Source, Template};
-use rung_proto::{Digest, Failure};
+use rung_proto::{Code, Digest, Failure};
 
 pub use self::uploader::Uploader;
 use crate::client::Client;
@@ -25,9 +26,10 @@ pub async fn pack(
     rung_toml: &[u8],
     image: &mut Option<String>,
     env_file: Option<PathBuf>,
+    unmount: &[String],
 ) -> Result<(Packed, File), Trouble> {
     let source = image.as_deref().map(Source::parse).transpose().map_err(Failure::from)?;
-    let template = Template::read(rung_toml).map_err(Failure::from)?;
+    let mut template = Template::read(rung_toml).map_err(Failure::from)?;
     *image = image.take().or_else(|| template.recipe.reference.clone());
     let mut uploader = Uploader::new(screen, client, folder, template.app(), env_file).await?;
     let mode = template.mode(uploader.container_default).map_err(Failure::from)?;
@@ -40,10 +42,35 @@ pub async fn pack(
     // Reports unusable settings before the layers are downloaded.
     let check = move |config: &Config| early.complete(config, &[Digest([0; 32])], mode).map(drop);
     let (config, layers) = uploader.image(source, recipe, (mode, max_layers), check).await?;
+    template.add_volumes(volumes(client, template.app(), &config, unmount).await?);
     let (packed, file) =
         bundle.pack(&template.complete(&config, &layers, mode).map_err(Failure::from)?)?;
     let warnings = [template.warnings(&config), uploader.finish()].concat();
     Ok((Packed { warnings, ..packed }, file))
+}
+
+/// The image's `VOLUME` paths to mount: all for a new app, and otherwise those that it has. A
+/// volume would take the rolling deploys and the failover from an app that runs without one.
+async fn volumes(
+    client: &Client,
+    app: &str,
+    config: &Config,
+    unmount: &[String],
+) -> Result<Vec<String>, Failure> {
+    let mut dirs = Vec::from_iter(config.volumes.iter().map(|it| it.trim_end_matches('/').into()));
+    dirs.retain(|dir: &String| !unmount.iter().any(|it| Path::new(it) == Path::new(dir)));
+    if dirs.is_empty() {
+        return Ok(dirs);
+    }
+    let releases = match client.fetch(ListReleases::new(app)).await {
+        Err(failure) if failure.code == Code::NotFound => Vec::new(),
+        result => result?,
+    };
+    if releases.iter().any(|it| it.is_current) {
+        let stores = client.fetch(ListStores).await?;
+        dirs.retain(|dir| stores.iter().any(|it| it.app == app && it.dirs.contains(dir)));
+    }
+    Ok(dirs)
 }
 
 /// The bundle of an app that runs images: its manifest and its error pages.

@@ -3,4 +3,5 @@
 mod images;
 mod limits;
 mod sandbox;
+mod volume_dirs;
 mod volumes;

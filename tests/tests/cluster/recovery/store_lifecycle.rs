@@ -156,9 +156,11 @@ fn a_volume_cannot_take_the_space_of_other_stores() {
     let remove = ["volume", "rm", "shop", "--accept-data-loss"];
     cluster.ctl(&remove).saying("uses its volume");
     deploy(&cluster, "shop", SHOP);
+    let folder = cluster.dir().join("shop").display().to_string();
+    cluster.ctl(&["deploy", &folder, "--unmount", "data"]).expect(0);
     volume(StoreState::Retained);
     cluster.ctl(&remove[..3]).saying("--accept-data-loss");
     cluster.ctl(&remove).expect(0);
     assert_eq!(cluster.ctl(&["volume", "ls", "-o", "name"]).expect(0).stdout, "");
-    cluster.ctl(&["rollback", "shop"]).saying("needs a volume");
+    cluster.ctl(&["rollback", "shop", "--to", "1"]).saying("needs a volume");
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use super::bucket::{self, is_within};
-use super::{Manifest, ManifestError, Reader, milliseconds};
+use super::{Instances, Manifest, ManifestError, Reader, milliseconds};
 
 /// The persistent directories of an app. They are not replicated.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -22,11 +22,16 @@ pub struct Volume {
     /// In a project: the path among those files for each directory. Since format 20.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted_paths: BTreeMap<String, String>,
+    /// Set if the release has no `[volume]`, and only mounts the directories of its predecessor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_inherited: bool,
 }
 
 impl Volume {
     /// The cluster format that adds volumes.
     pub const FORMAT: u32 = 16;
+    /// The cluster format from which a release inherits the directories of its predecessor.
+    pub const INHERIT_FORMAT: u32 = 22;
     pub const DEFAULT_BACKUP_INTERVAL_MS: u64 = 3_600_000;
 }
 
@@ -34,6 +39,44 @@ impl Manifest {
     /// Its `[volume] dirs`.
     pub fn volume_dirs(&self) -> &[String] {
         self.volume.as_ref().map_or(&[], |volume| &volume.dirs)
+    }
+
+    /// Adds a directory to the volume, in place of those inside it.
+    ///
+    /// # Errors
+    /// When `[volume] dirs` could not list it. The manifest is then unchanged.
+    pub fn add_volume_dir(&mut self, dir: &str) -> Result<(), ManifestError> {
+        if self.is_on_volume(dir) {
+            return Ok(());
+        }
+        let mut list = self.volume_dirs().to_vec();
+        list.retain(|it| !is_within(it, dir));
+        list.push(dir.to_owned());
+        let dirs = dirs(&list, self).map_err(|message| ManifestError { line: None, message })?;
+        let backup_interval_ms = Volume::DEFAULT_BACKUP_INTERVAL_MS;
+        let new = Volume { backup_interval_ms, is_inherited: true, ..Volume::default() };
+        self.volume.get_or_insert(new).dirs = dirs;
+        Ok(())
+    }
+
+    /// Keeps the directories of `current` mounted in a rollback to this release. A rollback is never
+    /// refused, so it omits those that conflict with this release's other storage.
+    pub fn inherit_volume(&mut self, current: &Self) {
+        if self.project.is_some() || current.project.is_some() {
+            return;
+        }
+        let (instances, had_volume) = (self.web.instances, self.volume.is_some());
+        // The current release has at most one web process too.
+        self.web.instances = Instances::fixed(instances.max.min(1));
+        for dir in current.volume_dirs() {
+            let _ = self.add_volume_dir(dir);
+        }
+        match (&mut self.volume, &current.volume) {
+            (Some(own), Some(other)) if !had_volume => {
+                own.backup_interval_ms = other.backup_interval_ms;
+            }
+            _ => self.web.instances = instances,
+        }
     }
 
     /// See [`Volume::adopt`].

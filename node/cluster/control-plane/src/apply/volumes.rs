@@ -10,7 +10,19 @@ const MAX_RETIRED: usize = 64;
 const BACKOFF_FORMAT: u32 = 18;
 
 impl Attempt<'_> {
+    fn inherit_volume(&mut self, name: &str, release: u32) -> Result<(), Failure> {
+        let (state, mut app) = (&self.machine.state, self.app(name)?);
+        if let Some((target, before)) = app.releases.get_mut(&release).zip(state.apps.get(name)) {
+            state.inherit_volume(before, &mut target.manifest);
+        }
+        self.put_app(app);
+        Ok(())
+    }
+
     pub(super) fn volume(&mut self, app: &str, change: VolumeCommand) -> Result<(), Failure> {
+        if let VolumeCommand::Inherit { release } = change {
+            return self.inherit_volume(app, release);
+        }
         let (state, created_ms) = (&self.machine.state, self.proposal.at_ms);
         let new = || VolumeRecord { app: app.to_owned(), created_ms, ..VolumeRecord::default() };
         let mut volume = state.volumes.get(app).cloned().unwrap_or_else(new);

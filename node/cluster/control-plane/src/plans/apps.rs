@@ -159,7 +159,8 @@ pub(super) fn rollback(
         return Err(Failure::new(Code::Precondition, format!("release {release} was never built"))
             .next("choose another release with --to"));
     }
-    if super::volumes::is_missing(&record.manifest, state) {
+    let (manifest, inherit) = super::volumes::roll_back(app, (release, &record.manifest), state);
+    if super::volumes::is_missing(&manifest, state) {
         return Err(Failure::new(Code::Precondition, format!("release {release} needs a volume"))
             .next("restore the volume from a backup, or deploy to create an empty one"));
     }
@@ -180,7 +181,8 @@ pub(super) fn rollback(
     crate::queries::services::check_callers(&record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
-    let mut steps = super::volumes::unmount_warnings(&record.manifest, state);
+    let mut steps = super::volumes::unmount_warnings(&manifest, state);
+    steps.extend(inherit);
     if let Some((name, note)) = crate::queries::sandbox::check(&record.manifest, state, view)? {
         steps.push(StepRecord::new(name, Work::Apply(vec![note]), STEP_MS));
     }

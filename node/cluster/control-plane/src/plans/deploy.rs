@@ -34,6 +34,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     }
     adoption::request(&mut release.manifest, adopt, &executions, state);
     let warnings = super::guard::check(&release.manifest, &executions, &guard, state, view)?;
+    let inherited = super::volumes::inherit(&mut release.manifest, &guard, state)?;
     if let Some(project) = &mut release.manifest.project {
         project.declared.take_if(|_| state.format < Declared::FORMAT);
     }
@@ -78,6 +79,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if let Some((name, note)) = crate::queries::sandbox::check(manifest, state, view)? {
         steps.insert(0, apply(name, vec![note]));
     }
+    steps.extend(inherited);
     steps.extend(super::volumes::deploy_steps(manifest, state, view)?);
     let adopting = existing.filter(|_| manifest.adopted_files().is_some());
     steps.extend(adopting.into_iter().flat_map(|app| adoption::stop(app, drain)));
@@ -163,6 +165,7 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
         new.manifest.ttl_ms.is_none()
             && old.digest == new.digest
             && old.manifest.project == new.manifest.project
+            && old.manifest.volume_dirs().iter().all(|it| new.manifest.is_on_volume(it))
             && platforms.iter().all(|it| !old.layers(it).is_empty())
     };
     app.releases.get(&current).is_some_and(is_same)

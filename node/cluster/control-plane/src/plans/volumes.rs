@@ -1,6 +1,8 @@
 //! The parts of plans that concern volumes.
 
+use rung_api::DataGuard;
 use rung_bundle::Manifest;
+use rung_bundle::manifest::Volume;
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, adoption};
@@ -45,6 +47,72 @@ pub(super) fn begin(
 pub(super) fn is_missing(manifest: &Manifest, state: &State) -> bool {
     manifest.volume.is_some()
         && state.volumes.get(&manifest.name).is_none_or(|it| it.current.is_none())
+}
+
+/// Makes a new release mount the directories that the current one does, except those that the
+/// operator unmounts. Returns a step that names them.
+pub(super) fn inherit(
+    manifest: &mut Manifest,
+    guard: &DataGuard,
+    state: &State,
+) -> Result<Option<StepRecord>, Failure> {
+    let app = manifest.name.clone();
+    let unmount = guard.unmount.iter().map(|it| it.trim_start_matches("./").trim_end_matches('/'));
+    if let Some(dir) = unmount.clone().find(|it| manifest.is_on_volume(it)) {
+        return Err(Failure::new(Code::Usage, format!("{dir:?} cannot be unmounted"))
+            .because("the new release declares it")
+            .next("remove it from `[volume] dirs`"));
+    }
+    let current = state.apps.get(&app).and_then(AppRecord::current_manifest);
+    let Some(current) = current.filter(|it| {
+        state.format >= Volume::INHERIT_FORMAT
+            && it.project.is_none()
+            && manifest.project.is_none()
+            && !is_missing(it, state)
+    }) else {
+        return Ok(None);
+    };
+    let mut kept = Vec::new();
+    for dir in current.volume_dirs() {
+        // An image has absolute paths, and an app from source has relative ones.
+        let other_form = dir.strip_prefix('/').map_or_else(|| format!("/{dir}"), str::to_owned);
+        let is_declared = manifest.is_on_volume(dir) || manifest.is_on_volume(&other_form);
+        if is_declared || unmount.clone().any(|it| it == dir) {
+            continue;
+        }
+        match manifest.add_volume_dir(dir) {
+            Ok(()) => kept.push(dir.as_str()),
+            Err(_) if guard.accept_data_loss => {}
+            Err(error) => {
+                let what = format!("this deploy would hide the files in {dir:?} from {app}");
+                return Err(Failure::new(Code::DataLoss, what)
+                    .because(format!("it cannot stay mounted: {}", error.message))
+                    .next(format!("if the app no longer needs them, add --unmount {dir}")));
+            }
+        }
+    }
+    let name = format!("keep {} mounted, until a deploy with --unmount", kept.join(", "));
+    Ok((!kept.is_empty()).then(|| step(name, &app, None)))
+}
+
+/// The manifest that runs after a rollback to `target`, and the step that stores it
+/// if it differs.
+pub(super) fn roll_back(
+    app: &AppRecord,
+    (release, target): (u32, &Manifest),
+    state: &State,
+) -> (Manifest, Option<StepRecord>) {
+    let mut manifest = target.clone();
+    if state.format >= Volume::INHERIT_FORMAT {
+        state.inherit_volume(app, &mut manifest);
+    }
+    let name = match manifest.volume_dirs() {
+        [] => "start without the deleted volume".to_owned(),
+        dirs => format!("keep {} mounted", dirs.join(", ")),
+    };
+    let change = Some(VolumeCommand::Inherit { release });
+    let step = (manifest != *target).then(|| step(name, &target.name, change));
+    (manifest, step)
 }
 
 /// The steps of a deploy that create the volume or warn about it.

@@ -176,6 +176,9 @@ impl Command {
             | Command::Run(_)
             | Command::CancelOperation { .. } => 9,
             Command::Placement(_) => crate::state::Scheduling::FORMAT,
+            Command::Volume { change: super::VolumeCommand::Inherit { .. }, .. } => {
+                rung_bundle::manifest::Volume::INHERIT_FORMAT
+            }
             Command::Volume { .. } => rung_bundle::manifest::Volume::FORMAT,
             Command::SetShares { .. } => 3,
             Command::SetNear { .. } | Command::LimitCaches { .. } => 7,

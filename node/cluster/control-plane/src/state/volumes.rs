@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rung_bundle::Manifest;
 use rung_bundle::manifest::Volume;
 use rung_proto::NodeId;
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,10 @@ pub enum VolumeCommand {
     Activate,
     /// Deletes all generations.
     Remove,
+    /// Before a rollback: makes that release mount the directories of the current one.
+    Inherit {
+        release: u32,
+    },
 }
 
 impl VolumeRecord {
@@ -123,6 +128,16 @@ impl State {
     /// The volumes that have a current generation.
     pub fn created_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
         self.volumes.values().filter(|volume| volume.current.is_some())
+    }
+
+    /// Adapts the target of a rollback to the app's volume. If that was deleted, the target drops
+    /// the directories that it has inherited earlier.
+    pub(crate) fn inherit_volume(&self, app: &AppRecord, target: &mut Manifest) {
+        if self.volumes.get(&app.name).is_none_or(|it| it.current.is_none()) {
+            target.volume.take_if(|it| it.is_inherited);
+        } else if let Some(current) = app.current_manifest() {
+            target.inherit_volume(current);
+        }
     }
 
     /// Looks up a [`VolumeRecord::store_name`].

@@ -134,13 +134,44 @@ fn the_app_waits_for_a_lost_node_whose_removal_needs_consent() {
 }
 
 #[test]
-fn a_rollback_to_a_release_without_the_volume_warns() {
-    let World { mut machine, view, .. } = World::new(0);
-    machine.done(put_release("db", 2, 0));
+fn a_rollback_to_a_release_with_several_instances_keeps_the_volume() {
+    let mut world = World::new(0);
+    world.machine.done(put_release("db", 2, 3));
     let change =
         Change::Rollback { app: "db".to_owned(), release: Some(2), accept_data_loss: false };
-    let planned = crate::plans::plan(&change, Prepared::default(), &machine.state, &view).unwrap();
-    assert!(planned.unwrap().steps[0].name.contains("\"data\" is no longer mounted"));
+    world.start(&change, Prepared::default()).unwrap();
+    world.run(50);
+    let app = &world.machine.state.apps["db"];
+    assert_eq!((app.current, app.want(None)), (Some(2), 1));
+    assert_eq!(app.current_manifest().unwrap().volume_dirs(), ["data"]);
+}
+
+#[test]
+fn a_deploy_mounts_an_unlisted_directory_until_it_is_unmounted() {
+    let World { machine, view, .. } = World::new(0);
+    for (rest, unmount, expected) in [
+        ("", None, Ok("data")),
+        ("[volume]\ndirs=['other']", None, Ok("other data")),
+        ("[volume]\ndirs=['data/uploads']", None, Ok("data")),
+        ("[volume]\ndirs=['other']", Some("./data/"), Ok("other")),
+        ("instances=3", Some("data"), Ok("")),
+        ("instances=3", None, Err(Code::DataLoss)),
+        ("[volume]\ndirs=['data']", Some("data"), Err(Code::Usage)),
+    ] {
+        let text = format!("name='db'\ndomain='db.test'\n[web]\ncommand='x'\n{rest}");
+        let (bundle, manifest) = (Digest([2; 32]), rung_bundle::parse_manifest(&text).unwrap());
+        let release = Some(ReleaseRecord::new(bundle, 1, manifest, 1));
+        let mut prepared = Prepared { release, ..Prepared::default() };
+        prepared.guard.unmount.extend(unmount.map(str::to_owned));
+        let plan = crate::plans::plan(&Change::Deploy { bundle }, prepared, &machine.state, &view);
+        let mounted = plan.map_err(|it| it.code).map(|new| {
+            new.unwrap().initial.iter().find_map(|it| match it {
+                Command::PutRelease { manifest, .. } => Some(manifest.volume_dirs().join(" ")),
+                _ => None,
+            })
+        });
+        assert_eq!(mounted, expected.map(|it| Some(it.to_owned())), "{rest} {unmount:?}");
+    }
 }
 
 #[test]
