@@ -50,6 +50,7 @@ mod scheduling;
 mod secondaries;
 mod shards;
 mod store_variables;
+mod unlogged;
 mod upgrade;
 mod volumes;
 
@@ -103,6 +104,7 @@ pub fn plan(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
+    let accepts_loss = prepared.guard.accept_data_loss;
     let planned = match change {
         Change::Deploy { .. } | Change::DeployWithEnv { .. } => {
             deploy::deploy(prepared, state, view)
@@ -229,6 +231,7 @@ pub fn plan(
         }
         refuse_if_busy(operation, state)?;
         import::refuse_conflicts(operation, state)?;
+        unlogged::check(change, accepts_loss, operation, state, view)?;
         volumes::check_outage(operation, state, view)?;
         store_variables::add_warnings(change, operation, state);
     }

@@ -14,6 +14,7 @@ use crate::state::command::{Command, DatabaseCommand};
 use crate::state::operation::NewOperation;
 
 mod citus;
+mod unlogged;
 mod upgrade;
 
 const N2: NodeId = NodeId(2);
