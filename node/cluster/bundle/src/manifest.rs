@@ -156,6 +156,9 @@ pub struct Manifest {
     /// The key `sandbox`. Older nodes reject it even if it is `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<bool>,
+    /// The key `persist_files`. Since format 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub persist_files: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Box<project::Project>>,
 }
@@ -172,6 +175,11 @@ impl Manifest {
     /// Its settings as a container, if its image runs as one.
     pub fn container(&self) -> Option<&Container> {
         self.image.as_ref()?.container.as_deref()
+    }
+
+    /// Whether a lone instance keeps its data files. A Compose service gets a fresh container.
+    pub fn persists_files(&self) -> bool {
+        self.persist_files != Some(false) && self.project.is_none()
     }
 
     /// Whether the app has web processes.
@@ -248,6 +256,7 @@ impl Manifest {
             self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
         let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
         match (is_newest, is_new) {
+            _ if self.persist_files.is_some() => 22,
             _ if self.db_login_is_owner => Self::OWNER_LOGIN_FORMAT,
             _ if self.db_login.is_some() => rung_api::DatabaseRole::FORMAT,
             _ if self.has_static_rules_or_image() => 21,
@@ -375,6 +384,7 @@ struct RawManifest {
     services: Option<services::RawServices>,
     expires: Option<Spanned<String>>,
     sandbox: Option<bool>,
+    persist_files: Option<bool>,
     build: Option<runs::RawBuild>,
     release: Option<runs::RawRelease>,
     #[serde(default)]
@@ -492,6 +502,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         has_strategy_key,
         name: raw.name.into_inner(),
         sandbox: raw.sandbox,
+        persist_files: raw.persist_files,
         domain,
         aliases,
         web,

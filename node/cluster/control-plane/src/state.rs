@@ -36,6 +36,7 @@ pub use caches::CacheLimits;
 pub use certificates::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Trouble,
 };
+pub use own_files::OwnFiles;
 pub use runs::{CronRecord, MAX_ACTIVE_RUNS, MAX_FINISHED_RUNS, RunRecord, RunStart};
 pub use scheduling::{PoolRecord, ReplicaSet, Scheduling};
 pub use stores::{
@@ -66,6 +67,7 @@ mod limits;
 pub mod logins;
 pub mod name_servers;
 pub mod operation;
+mod own_files;
 pub mod passwords;
 pub(crate) mod projects;
 pub mod redis_urls;

@@ -29,6 +29,12 @@ impl Attempt<'_> {
             PlacementCommand::SetRelocation { app, record } => {
                 self.put_app(AppRecord { relocation: (**record).clone(), ..self.app(app)? });
             }
+            PlacementCommand::SetOwnFiles { app, process, record } => {
+                let mut app = self.app(app)?;
+                app.own_files.remove(process);
+                app.own_files.extend(record.map(|it| (process.clone(), it)));
+                self.put_app(app);
+            }
             PlacementCommand::SetHomes { role, homes } => self.set_homes(*role, homes.clone()),
         }
         Ok(())

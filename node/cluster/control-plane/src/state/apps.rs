@@ -182,6 +182,9 @@ pub struct AppRecord {
     /// What its web instances last returned for its page. Since format 21.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page: Option<rung_api::page::PageResult>,
+    /// By worker, with an empty name for the web process. Since format 22.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub own_files: BTreeMap<String, super::OwnFiles>,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rung_proto::{InstanceId, NodeId, Role};
 use serde::{Deserialize, Serialize};
 
+use crate::state::OwnFiles;
 use crate::state::regions::Relocation;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -20,4 +21,6 @@ pub enum PlacementCommand {
     SetAppHome { app: String, dc: Option<String> },
     /// Records an app's preferred home, and the progress of a move.
     SetRelocation { app: String, record: Box<Relocation> },
+    /// Records where a lone process has its data files. `process` is empty for the web process.
+    SetOwnFiles { app: String, process: String, record: Option<OwnFiles> },
 }
