@@ -14,6 +14,7 @@ pub mod links;
 pub mod losses;
 pub(crate) mod majorities;
 pub mod operators;
+pub mod own_files;
 pub mod passwords;
 pub(crate) mod progress;
 pub mod regions;

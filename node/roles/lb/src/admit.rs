@@ -40,6 +40,8 @@ const SHED: ErrorPage =
     ErrorPage::new(503, "The app has reached its limit of concurrent requests").retry_after(1);
 const CROWDED: ErrorPage =
     ErrorPage::new(503, "Too many requests are waiting for an instance").retry_after(1);
+/// How much longer a request waits for the successor of an app's only instance.
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(30);
 const NO_INSTANCE: ErrorPage =
     ErrorPage::new(503, "No instance of the app can be reached").retry_after(2);
 
@@ -179,7 +181,8 @@ impl Forwarding<'_> {
     ) -> Result<Arc<App>, Refusal> {
         let shared = &self.worker.shared;
         let now = Instant::now();
-        let until = *tries.wait_until.get_or_insert(now + shared.config.timeouts.wait);
+        let extra = if app.awaits_successor { SUCCESSOR_WAIT } else { Duration::ZERO };
+        let until = *tries.wait_until.get_or_insert(now + shared.config.timeouts.wait) + extra;
         if now >= until {
             return Err(Refusal::Page(NO_INSTANCE));
         }

@@ -216,7 +216,8 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
     commands
 }
 
-/// Whether old processes must exit before new ones start, by the old release or the new one.
+/// Whether old processes must exit before new ones start: by the old release or the new one, or
+/// because the new one takes over their files.
 pub fn is_exclusive<'a>(
     app: &AppRecord,
     process: Option<&str>,
@@ -224,9 +225,10 @@ pub fn is_exclusive<'a>(
 ) -> bool {
     let running = instances.map(|record| record.release);
     let mut releases = running.chain(app.current).chain(app.targets.values().copied());
-    releases.any(|release| {
-        app.releases.get(&release).is_some_and(|it| !it.manifest.strategy(process).is_rolling())
-    })
+    app.own_files(process).is_some_and(|it| !it.may_be_left)
+        || releases.any(|release| {
+            app.releases.get(&release).is_some_and(|it| !it.manifest.strategy(process).is_rolling())
+        })
 }
 
 fn placements(

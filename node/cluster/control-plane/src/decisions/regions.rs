@@ -125,8 +125,11 @@ fn dc_of(node: NodeId, state: &State) -> Option<&str> {
     Some(&state.nodes.get(&node)?.dc)
 }
 
+/// The data center of an app's volume, or of the data in its own folders.
 pub(crate) fn volume_dc<'a>(app: &AppRecord, state: &'a State) -> Option<&'a str> {
-    app.manifest()?.volume.as_ref()?;
+    if app.manifest()?.volume.is_none() {
+        return dc_of(app.own_files.values().next()?.node, state);
+    }
     dc_of(state.volumes.get(&app.name)?.current?.node, state)
 }
 

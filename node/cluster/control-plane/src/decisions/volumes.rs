@@ -36,7 +36,9 @@ pub(crate) fn candidates(
     let mut nodes = roles::candidates(roles[0], state, view);
     nodes.retain(|node| roles.iter().all(|role| roles::may_keep(node, *role, view)));
     nodes.retain(|node| manifest.is_none_or(|it| containers::may_run(it, node.id, state, view)));
-    let home = state.volumes.get(app).and_then(|it| state.nodes.get(&it.node()?));
+    let own_files = || Some(state.apps.get(app)?.own_files.values().next()?.node);
+    let home = state.volumes.get(app).and_then(VolumeRecord::node).or_else(own_files);
+    let home = home.and_then(|node| state.nodes.get(&node));
     nodes.sort_by_cached_key(|node| {
         let planned = |it: &VolumeRecord| it.incoming.map(|(new, _)| new.node).or(it.node());
         let count = state.volumes.values().filter(|it| planned(it) == Some(node.id)).count() as u64;

@@ -44,7 +44,15 @@ pub(super) fn move_home(
         Err(Failure::new(Code::Precondition, what).because(why).next(next))
     };
     if let Some(other) = volume_dc(app, state) {
-        return refuse(format!("its volume is in {other}"), "drain the volume's node to move it");
+        return match app.uses_volume() {
+            true => {
+                refuse(format!("its volume is in {other}"), "drain the volume's node to move it")
+            }
+            false => refuse(
+                format!("its data files are in {other}"),
+                "put them on a volume, and drain its node",
+            ),
+        };
     }
     if let Some(other) = callers_home(name, state) {
         return refuse(format!("its callers are at home in {other}"), "move them instead");

@@ -22,6 +22,9 @@ pub(crate) fn runs_ended<'a>(mut active: impl Iterator<Item = &'a RunRecord>) ->
 }
 
 pub(crate) fn node_empty(node: NodeId, state: &State, view: &View) -> Progress {
+    if let Err(failure) = crate::queries::own_files::check_drain(node, state, view) {
+        return Progress::Failed(failure);
+    }
     if let Some(progress) = crate::queries::volumes::drain_progress(node, state, view) {
         return progress;
     }

@@ -22,7 +22,8 @@ pub(crate) const FAILOVER: &str = "failover";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Affinity {
     Anywhere,
-    /// Only with the volume, even if its node is cordoned or draining. `None` while it is unusable.
+    /// Only with the volume or the instance's own files, even if their node is cordoned or
+    /// draining. `None` while they are unusable.
     Volume(Option<NodeId>),
 }
 

@@ -8,6 +8,7 @@ use rung_api::soft::{InstanceState, InstanceStatus, Shared};
 use rung_bundle::Balance;
 use rung_control_plane::State;
 use rung_control_plane::decisions::rollout;
+use rung_control_plane::queries::own_files;
 use rung_control_plane::state::AppRecord;
 use rung_lb::{
     AppRoute, HashKey, Networks, Place, Policy, RateLimit, Rollout, RoutingTable, Target,
@@ -106,6 +107,7 @@ pub fn routes<'a>(
             policy: policy(routing.balance),
             max_in_flight: routing.in_flight.map(|most| most as usize),
             has_queue: manifest.is_some_and(|it| it.web.request_queue != Some(false)),
+            awaits_successor: own_files::is_being_replaced(app, state),
             blocked: blocked(app),
             connections_per_ip: routing.connections_per_ip,
             trusted_proxies: trusted_proxies(app),

@@ -54,6 +54,8 @@ pub struct AppRoute {
     pub max_in_flight: Option<usize>,
     /// Whether instances get a concurrency limit, and excess requests wait in a queue.
     pub has_queue: bool,
+    /// Whether its only instance is being replaced, so that requests wait longer for one.
+    pub awaits_successor: bool,
     /// Clients that get 403.
     pub blocked: Networks,
     /// For each client address; more are answered 429.
@@ -109,6 +111,7 @@ impl AppRoute {
             policy: Policy::default(),
             max_in_flight: None,
             has_queue: false,
+            awaits_successor: false,
             blocked: Networks::default(),
             rate: None,
             connections_per_ip: None,

@@ -246,6 +246,7 @@ impl Shared {
                 policy: route.policy.clone(),
                 max_in_flight: route.max_in_flight,
                 has_queue: route.has_queue,
+                awaits_successor: route.awaits_successor,
                 blocked: route.blocked.clone(),
                 rate_limiter,
                 connections_per_ip: route.connections_per_ip,

@@ -131,10 +131,12 @@ impl Check<'_> {
         let moving = here.find(|it| {
             let mut groups = layout.groups_of(&it.app).iter();
             is_leaving(it.role())
-                && !state
-                    .apps
-                    .get(&it.app)
-                    .is_some_and(|app| app.mounts_volume(it.process.as_deref()))
+                && !state.apps.get(&it.app).is_some_and(|app| {
+                    app.mounts_volume(it.process.as_deref())
+                        || app
+                            .own_files(it.process.as_deref())
+                            .is_some_and(|files| files.node == node)
+                })
                 && groups.any(|group| group.process == it.process.as_deref() && group.unplaced == 0)
         });
         if let Some(instance) = moving {

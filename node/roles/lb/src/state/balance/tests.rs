@@ -39,6 +39,7 @@ fn app(policy: Policy, dcs: &[&str]) -> App {
         policy,
         max_in_flight: None,
         has_queue: false,
+        awaits_successor: false,
         blocked: Default::default(),
         standby: Vec::new(),
         warm: Vec::new(),

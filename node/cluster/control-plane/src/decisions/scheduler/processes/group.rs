@@ -7,9 +7,9 @@ use rung_proto::NodeId;
 
 use super::host::{FULL, Host, Load};
 use crate::decisions::instances;
-use crate::queries::containers;
 use crate::queries::view::View;
 use crate::queries::volumes::Affinity;
+use crate::queries::{containers, own_files};
 use crate::state::regions::MovePhase;
 use crate::state::rules::NODE_GRACE_MS;
 use crate::state::{AppRecord, InstanceRecord, State};
@@ -123,7 +123,11 @@ impl<'a> Group<'a> {
         state: &State,
         view: &View,
     ) {
-        let affinity = Affinity::of_process(self.app, self.process, state);
+        let affinity = match Affinity::of_process(self.app, self.process, state) {
+            Affinity::Anywhere => own_files::bound_node(self.app, self.process, state, view)
+                .map_or(Affinity::Anywhere, |node| Affinity::Volume(Some(node))),
+            volume @ Affinity::Volume(_) => volume,
+        };
         let has_images = |it: &&rung_bundle::Manifest| it.image.is_some() || it.project.is_some();
         if let Some(manifest) = self.app.target_manifest().filter(has_images) {
             let nodes = hosts.iter().map(|host| host.node.id);
