@@ -31,6 +31,8 @@ static SITE: LazyLock<Site<Loaded>> = LazyLock::new(|| {
     let files = FileSet::index(dir.path(), dir.path(), &MemoryBudget::new(1 << 20), |_| false);
     let mount = Mount {
         release: Arc::new(Loaded(files.expect("an index"))),
+        number: 1,
+        withdrawn: [].into(),
         version: "1".to_owned(),
         prefix: String::new(),
         fallback: Some("a/index.html".to_owned()),

@@ -259,6 +259,7 @@ impl Attempt<'_> {
             | Command::SetMaintenance { .. }
             | Command::SetPageResult { .. }
             | Command::SetBlocked { .. }
+            | Command::WithdrawFile { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,
             Command::Database { database, change } => self.database(database, change)?,

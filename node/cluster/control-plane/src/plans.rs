@@ -57,6 +57,7 @@ mod volumes;
 pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
 pub use deploy::record_source;
+pub use edges::RetainedFile;
 pub use restart::RESTART_FORMAT;
 pub use restore::restore;
 pub(crate) use shards::split_into;
@@ -82,6 +83,8 @@ pub struct Prepared {
     pub secret: Option<crate::state::sealed::Sealed>,
     /// For a deploy: those of the current release and of the new one.
     pub executions: Executions,
+    /// For a purge: the deleted static files that it names.
+    pub retained_files: Vec<RetainedFile>,
     /// See [`rung_api::ChangeRequest`].
     pub adopt: Option<Box<str>>,
     pub guard: rung_api::DataGuard,
@@ -215,7 +218,7 @@ pub fn plan(
             databases::archive(database, archive.clone(), state, view)
         }
         Change::Dns { domain, change } => edges::records(domain, change, state),
-        Change::Purge { purge } => edges::purge(purge, state),
+        Change::Purge { purge } => edges::purge(purge, &prepared.retained_files, state),
         Change::Shards { database, change } => shards::change(database, change, state, view),
         Change::Certificates { change } => certificates::change(change, prepared, state),
         Change::Alert { change } => alerts::change(change, prepared, state, view),

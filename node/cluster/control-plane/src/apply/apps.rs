@@ -146,6 +146,9 @@ impl Attempt<'_> {
                 self.put_app(record);
                 Ok(())
             }
+            Command::WithdrawFile { app, name, releases } => {
+                self.withdraw_file(app, name, releases)
+            }
             Command::StartRemoval { app } => {
                 let mut app = self.app(app)?;
                 app.removing = true;
@@ -289,6 +292,15 @@ impl Attempt<'_> {
             let unused = |other: &&u32| **other != number && !self.is_used(&app, **other);
             let Some(oldest) = app.releases.keys().find(unused).copied() else { break };
             app.releases.remove(&oldest);
+        }
+        self.put_app(app);
+        Ok(())
+    }
+
+    fn withdraw_file(&mut self, app: &str, name: &str, releases: &[u32]) -> Result<(), Failure> {
+        let mut app = self.app(app)?;
+        for (_, release) in app.releases.iter_mut().filter(|it| releases.contains(it.0)) {
+            release.withdrawn.insert(name.to_owned());
         }
         self.put_app(app);
         Ok(())

@@ -6,23 +6,72 @@ use rung_proto::{Code, Failure};
 use super::{Planned, STEP_MS, find_app};
 use crate::apply::domains;
 use crate::state::command::Command;
+use crate::state::formats::{WITHDRAWAL_FORMAT, not_yet};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::{State, words};
 
-pub(super) fn purge(purge: &Purge, state: &State) -> Result<Planned, Failure> {
+/// How many files the result of a purge lists.
+const MAX_LISTED: usize = 5;
+
+/// A static file that an app's current release lacks, and that other releases still serve.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RetainedFile {
+    pub app: String,
+    /// Relative to `[static] dir`.
+    pub name: String,
+    /// Without the scheme.
+    pub url: String,
+    pub releases: Vec<u32>,
+}
+
+/// Only a purge of one URL withdraws `retained` files. Others are routine, and open pages still
+/// need the files of their releases.
+pub(super) fn purge(
+    purge: &Purge,
+    retained: &[RetainedFile],
+    state: &State,
+) -> Result<Planned, Failure> {
     purge.check().map_err(|why| Failure::new(Code::Usage, why))?;
     if let Purge::App(app) = purge {
         find_app(app, state)?;
     }
+    let mut initial = vec![Command::Purge(purge.clone())];
+    let mut result = format!("every reachable edge has purged {purge}");
+    let mut urls =
+        Vec::from_iter(retained.iter().take(MAX_LISTED).map(|it| it.url.as_str())).join(", ");
+    urls.extend(
+        (retained.len() > MAX_LISTED).then(|| format!(" and {} more", retained.len() - MAX_LISTED)),
+    );
+    let is_one_url = matches!(purge, Purge::Url { path, .. } if !path.ends_with('*'));
+    result += &match retained {
+        [] => String::new(),
+        _ if !is_one_url => format!(
+            "; earlier releases still serve deleted files to open pages: {urls}; to withdraw one, \
+             run `ctl cdn purge URL`"
+        ),
+        _ if state.format < WITHDRAWAL_FORMAT => {
+            return Err(not_yet(&format!("withdrawing {urls} from earlier releases"), &[]));
+        }
+        _ => {
+            initial.extend(retained.iter().cloned().map(
+                |RetainedFile { app, name, releases, .. }| Command::WithdrawFile {
+                    app,
+                    name,
+                    releases,
+                },
+            ));
+            format!("; earlier releases no longer serve {urls}")
+        }
+    };
     let step =
         StepRecord::new("wait until every edge has applied the purge", Work::Purged, STEP_MS);
     Ok(Some(NewOperation {
         kind: "purge".to_owned(),
         summary: format!("purge {purge}"),
+        result,
         // Purges do not get into each other's way.
-        result: format!("every reachable edge has purged {purge}"),
         subjects: Vec::new(),
-        initial: vec![Command::Purge(purge.clone())],
+        initial,
         steps: vec![step],
         compensation: Vec::new(),
     }))
@@ -96,6 +145,24 @@ mod tests {
         assert_eq!(operation(&machine).unwrap().state, OperationState::Done);
         let nothing = Change::Purge { purge: Purge::App("nothing".to_owned()) };
         assert_eq!(begin(&mut machine, &seen, &nothing).unwrap_err().code, Code::NotFound);
+    }
+
+    #[test]
+    fn only_a_purge_of_one_url_withdraws_a_deleted_file() {
+        let mut state = cluster(&["east"]).state;
+        let (app, name, url) = ("a".to_owned(), "x.pdf".to_owned(), "a.test/x.pdf".to_owned());
+        let retained = [RetainedFile { app, name, url, releases: vec![1] }];
+        let planned = |url: &str, state: &State| {
+            purge(&Purge::url(url).unwrap(), &retained, state).map(Option::unwrap)
+        };
+        let (one, all) =
+            (planned("a.test/x.pdf", &state).unwrap(), planned("a.test/*", &state).unwrap());
+        assert!(matches!(one.initial[..], [Command::Purge(_), Command::WithdrawFile { .. }]));
+        assert!(matches!(all.initial[..], [Command::Purge(_)]));
+        assert!(all.result.contains("a.test/x.pdf; to withdraw one"), "{}", all.result);
+        state.format = WITHDRAWAL_FORMAT - 1;
+        assert_eq!(planned("a.test/x.pdf", &state).unwrap_err().code, Code::Precondition);
+        assert!(planned("a.test/*", &state).is_ok());
     }
 
     #[test]

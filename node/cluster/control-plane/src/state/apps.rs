@@ -62,6 +62,9 @@ pub struct ReleaseRecord {
     /// format 21. `None` until then; see [`crate::state::store_variables`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub legacy_stores: Option<BTreeSet<Role>>,
+    /// The static files that a purge has withdrawn, relative to `[static] dir`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub withdrawn: BTreeSet<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,6 +86,7 @@ impl ReleaseRecord {
             builds: BTreeMap::new(),
             format: None,
             legacy_stores: None,
+            withdrawn: BTreeSet::new(),
         }
     }
 

@@ -335,6 +335,12 @@ pub enum Command {
     },
     /// Every edge forgets responses before their time.
     Purge(Purge),
+    /// Stops serving a static file from these releases.
+    WithdrawFile {
+        app: String,
+        name: String,
+        releases: Vec<u32>,
+    },
     Certificates(CertificateCommand),
     Backup(BackupCommand),
     StartOperation(Box<NewOperation>),

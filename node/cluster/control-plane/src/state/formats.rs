@@ -25,6 +25,8 @@ pub const BLOCK_FORMAT: u32 = 18;
 pub const CURRENT_READS_FORMAT: u32 = 19;
 /// The format from which nodes serve read barriers on data streams.
 pub const QUERY_STREAMS_FORMAT: u32 = 20;
+/// The format from which a purge can withdraw a static file from earlier releases.
+pub const WITHDRAWAL_FORMAT: u32 = 22;
 
 /// What cannot be done yet, with who is waited for.
 pub fn not_yet(what: &str, waited_for: &[String]) -> Failure {
@@ -159,6 +161,11 @@ impl Command {
             Command::ReplaceVerifiers { .. } | Command::OrphanStores { .. } => {
                 crate::state::passwords::FORMAT
             }
+            Command::Backup(BackupCommand::PutApp(app))
+                if app.releases.values().any(|it| !it.withdrawn.is_empty()) =>
+            {
+                WITHDRAWAL_FORMAT
+            }
             Command::SetMaintenance { .. } => 11,
             Command::SetPageResult { .. } => rung_api::page::FORMAT,
             Command::SetBareUrl { .. } => crate::state::redis_urls::FORMAT,
@@ -186,6 +193,7 @@ impl Command {
             Command::Alert(command) => command.format(),
             Command::SetVerifier { role, .. } => role.format().max(4),
             Command::Purge(_) => 4,
+            Command::WithdrawFile { .. } => WITHDRAWAL_FORMAT,
             Command::Dns { change, .. } => change.format(),
             Command::Certificates(_) => 5,
             Command::PutOperator(it) if it.grant.apps.iter().any(|app| app.ends_with('*')) => 18,

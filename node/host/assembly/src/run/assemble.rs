@@ -19,7 +19,7 @@ use rung_host::handle::host::{LocalState, start_failure};
 use rung_host::handle::offers::Offers;
 use rung_host::handle::storage_health::{StorageHealth, startup};
 use rung_host::leader::request_actors::RequestActors;
-use rung_host::leader::requests::LeaderRequests;
+use rung_host::leader::requests::{LeaderRequests, RetainedFiles};
 use rung_host::leader::scaling::Scaling;
 use rung_host::machine::data_dir::DataDir;
 use rung_host::machine::limits::NodeLimits;
@@ -225,6 +225,7 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
         bundles: bundles.clone(),
         scaling: Scaling::new(start.scale_down_after),
         certificate_lifetime: start.certificate_lifetime,
+        retained_files: RetainedFiles::default(),
     };
     let actors = Actors::new();
     let host = Arc::new(Host {

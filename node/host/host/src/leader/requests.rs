@@ -7,10 +7,12 @@ mod dns;
 mod operators;
 mod passwords;
 mod projects;
+mod purges;
 mod restores;
 mod retry;
 
 pub use backups::OpenedSecrets;
+pub use purges::RetainedFiles;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +67,7 @@ pub struct LeaderRequests {
     pub bundles: Bundles,
     pub scaling: Scaling,
     pub certificate_lifetime: Duration,
+    pub retained_files: RetainedFiles,
 }
 
 impl LeaderRequests {
@@ -282,6 +285,7 @@ impl LeaderRequests {
                 self.prepare_role(database, name, change)
             }
             Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
+            Change::Purge { purge } => self.retained_files.prepare(purge).await,
             Change::Secondary { change } => self.prepare_secondary(change),
             Change::Alert { change: AlertChange::AddReceiver { name, endpoint, .. } } => {
                 let secret = Some(self.seal_alert_endpoint(name, endpoint)?);

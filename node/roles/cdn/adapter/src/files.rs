@@ -2,6 +2,7 @@
 //! gets; this module follows the control state and does the blocking work.
 
 mod release;
+mod retained;
 mod sites;
 
 use std::sync::Arc;

@@ -63,6 +63,11 @@ impl CdnRole {
         host.bindings.provide(Role::Cdn, move |process| {
             Vec::from_iter(own.url(process.app, process.instance).map(|url| ("CDN_URL", url)))
         });
+        let own = Arc::clone(&files);
+        host.leader_requests.retained_files.provide(move |purge| {
+            let own = Arc::clone(&own);
+            Box::pin(async move { own.retained(&purge).await })
+        });
         let disk = DiskTier::new(host, &cache);
         let role = Arc::new(Self { host: Arc::clone(host), cache, disk, files, port });
         stored::serve(&role)?;

@@ -62,6 +62,10 @@ impl FileSet {
         })
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.assets.keys().map(String::as_str)
+    }
+
     pub(crate) fn withholds(&self, name: &str) -> bool {
         self.withheld.contains(name)
     }

@@ -9,6 +9,7 @@ mod file_set;
 mod media_type;
 mod names;
 mod response;
+mod retained;
 mod rules;
 mod site;
 mod storage;

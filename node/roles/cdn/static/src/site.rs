@@ -1,5 +1,6 @@
 //! From a request to a file of one of an app's releases.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rung_cdn::Field;
@@ -29,6 +30,9 @@ pub enum Availability<'a> {
 #[derive(Debug)]
 pub struct Mount<R> {
     pub release: Arc<R>,
+    pub number: u32,
+    /// The files that a purge has withdrawn.
+    pub withdrawn: BTreeSet<String>,
     /// Identifies the release in URLs: `PREFIX/@VERSION/NAME`.
     pub version: String,
     /// Without a final slash, so empty for the root.
@@ -169,6 +173,7 @@ impl<R: Release> Site<R> {
             let Some(name) = rest.and_then(decode) else { continue };
             let is_reachable = || self.keeps_plain_url(mount, age, &name);
             match mount.release.files() {
+                _ if mount.withdrawn.contains(&name) => {}
                 Availability::Ready(files) if files.get(&name).is_some() && is_reachable() => {
                     return self.unless_withheld(&name, || {
                         mount.serve(files, &name, Purpose::Plain, request)
@@ -224,7 +229,7 @@ impl<R: Release> Site<R> {
 
 impl<R: Release> Mount<R> {
     /// The rest of a path that starts with `PREFIX/@VERSION`.
-    fn versioned<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn versioned<'a>(&self, path: &'a [u8]) -> Option<&'a [u8]> {
         below(path.strip_prefix(self.prefix.as_bytes())?.strip_prefix(b"/@")?, &self.version)
     }
 
@@ -247,7 +252,11 @@ impl<R: Release> Mount<R> {
         purpose: Purpose,
         request: &Request<'_>,
     ) -> Option<Lookup<'_, R>> {
-        let variant = match files.get(name)?.select(request.fields) {
+        let variant = match files
+            .get(name)
+            .filter(|_| !self.withdrawn.contains(name))?
+            .select(request.fields)
+        {
             Ok(variant) => variant,
             Err(compression) => return Some(Lookup::Compress(compression)),
         };

@@ -38,6 +38,8 @@ fn index(files: &[(&str, &str)], budget: &Arc<MemoryBudget>) -> FileSet {
 fn mount(version: &str, prefix: &str, files: &[(&str, &str)]) -> Mount<Option<FileSet>> {
     Mount {
         release: Arc::new((!files.is_empty()).then(|| index(files, &MemoryBudget::new(1 << 20)))),
+        number: 0,
+        withdrawn: [].into(),
         version: version.to_owned(),
         prefix: prefix.to_owned(),
         fallback: None,
@@ -435,4 +437,45 @@ fn a_file_that_the_current_release_withholds_is_served_from_no_release() {
     for target in ["/a.3f2a9c1b.js", "/@v1/a.3f2a9c1b.js"] {
         assert_eq!(get(&site, target, &[]).body, b"old");
     }
+}
+
+#[test]
+fn a_purge_names_only_files_that_the_current_release_lacks() {
+    let mut site = site("/s", &[("app.js", "new")]);
+    let old = [
+        ("app.js", "old"),
+        ("é.3f2a9c1b.js", "a"),
+        ("é.3f2a9c1b.js.gz", "a"),
+        ("d/index.html", "d"),
+    ];
+    site.recent.push(mount("v1", "/s", &old));
+    let retained = |site: &TestSite, target: &str| {
+        let mut names = Vec::from_iter(site.retained(target).ok()?.into_iter().map(|it| it.0));
+        names.sort();
+        Some(names.join(" "))
+    };
+    let script = "é.3f2a9c1b.js é.3f2a9c1b.js.gz";
+    for (target, expected) in [
+        ("/s/%C3%A9.3f2a9c1b.js?v=1", script),
+        ("/s/@v1/%C3%A9.3f2a9c1b.js", script),
+        ("/s/d/", "d/index.html"),
+        ("/s/d*", "d/index.html"),
+        ("/*", &format!("d/index.html {script}")),
+        ("/s/app.js", ""),
+        ("/s/@v1/app.js", ""),
+        ("/s/missing.js", ""),
+        ("/d/", ""),
+    ] {
+        assert_eq!(retained(&site, target).as_deref(), Some(expected), "{target}");
+    }
+
+    site.recent[0].withdrawn.extend(script.split(' ').map(str::to_owned));
+    for target in ["/s/%C3%A9.3f2a9c1b.js", "/s/@v1/%C3%A9.3f2a9c1b.js"] {
+        assert_eq!(outcome(&site, target, &[]), "app", "{target}");
+    }
+    assert_eq!(retained(&site, "/*").as_deref(), Some("d/index.html"));
+
+    site.older.push(mount("v0", "/s", &[]));
+    assert_eq!(retained(&site, "/s/d/"), None, "a release must be loaded first");
+    assert_eq!(retained(&site, "/s/app.js").as_deref(), Some(""));
 }

@@ -81,4 +81,16 @@ fn guarded_pages_stay_private_and_declared_files_survive_deploys() {
     assert!(is_withheld(BALANCER, "/static/board/minutes.html"));
     cluster.ctl(&["rollback", "club"]).expect(0);
     expect_chunk("second");
+
+    cluster.ctl(&["cdn", "purge", "--app", "club"]).expect(0).saying("club.test/static/second.js");
+    cluster.ctl(&["cdn", "purge", "club.test/static/first.js"]).expect(0);
+    expect_chunk("second");
+    cluster
+        .ctl(&["cdn", "purge", "club.test/static/second.js"])
+        .expect(0)
+        .saying("no longer serve");
+    for port in [BALANCER, EDGE] {
+        eventually("the file is withdrawn", SOON, || is_withheld(port, "/static/second.js"));
+    }
+    expect_chunk("first");
 }

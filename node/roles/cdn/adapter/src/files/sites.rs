@@ -19,7 +19,7 @@ const VERSION_DIGITS: usize = 12;
 /// plain URLs without a declaration.
 const RECENT_RELEASES: usize = 2;
 
-type Site = rung_static::Site<ReleaseFiles>;
+pub type Site = rung_static::Site<ReleaseFiles>;
 /// By the name of the app.
 pub type Sites = HashMap<String, Site>;
 
@@ -52,7 +52,7 @@ pub fn url(release: &ReleaseRecord) -> Option<String> {
     Some(format!("{}/@{}", files.path, version(source(release)?)))
 }
 
-fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
+pub fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
     let current = rollout::serving_release(app, state)
         .or_else(|| app.releases.keys().next_back().copied())?;
     let has_app = app.manifest()?.has_web();
@@ -74,6 +74,8 @@ fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Site> {
             .find(|known| known.digest == digest && known.layout == layout);
         let mount = Mount {
             release: known.map_or_else(|| ReleaseFiles::new(digest, layout, is_older), Arc::clone),
+            number: *number,
+            withdrawn: release.withdrawn.clone(),
             version: version(digest),
             prefix: files.path.clone(),
             fallback: files.fallback.clone(),
