@@ -91,6 +91,7 @@ impl Command {
             | Command::AssignRole { role, .. }
             | Command::ReleaseRole { role, .. } => role.format(),
             Command::StartOperation(new) => new.format(),
+            Command::Placement(PlacementCommand::SetOwnFiles { .. }) => super::OwnFiles::FORMAT,
             Command::Placement(PlacementCommand::SetRelocation { .. }) => Relocation::FORMAT,
             Command::Placement(PlacementCommand::SetAppHome { .. })
             | Command::Scheduler(
