@@ -34,6 +34,7 @@ mod import;
 mod maintenance;
 mod nodes;
 mod operators;
+mod own_files;
 pub(crate) mod previews;
 mod projects;
 mod recovery;
@@ -107,6 +108,7 @@ pub fn plan(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
+    let accepts_loss = prepared.guard.accept_data_loss;
     let accepts_loss = prepared.guard.accept_data_loss;
     let planned = match change {
         Change::Deploy { .. } | Change::DeployWithEnv { .. } => {
@@ -234,6 +236,7 @@ pub fn plan(
         }
         refuse_if_busy(operation, state)?;
         import::refuse_conflicts(operation, state)?;
+        own_files::check(change, accepts_loss, operation, state, view)?;
         unlogged::check(change, accepts_loss, operation, state, view)?;
         volumes::check_outage(operation, state, view)?;
         store_variables::add_warnings(change, operation, state);
