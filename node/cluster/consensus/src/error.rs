@@ -146,6 +146,9 @@ pub enum Refusal {
     /// before it has caught up.
     #[error("the replica on this node was reset and has not caught up yet")]
     Returning,
+    /// The sender leads a history that was lost when a disk was reverted.
+    #[error("a quorum follows another leader, whose log lacks the sender's commits")]
+    LostHistory,
     /// Too many snapshots arrive already, or this one is not wanted.
     #[error("the snapshot was rejected: {0}")]
     Snapshot(String),

@@ -66,6 +66,8 @@ pub(crate) struct GroupInner {
     pub(crate) sleep: Sleep,
     pub(crate) returning: Returning,
     pub(crate) divergence: Mutex<Option<crate::Divergence>>,
+    /// The term of the last leader that was found to have been replaced.
+    pub(crate) stale_term: std::sync::atomic::AtomicU64,
     /// When the leader last sent something.
     pub(crate) heard: Mutex<Option<Instant>>,
     /// In bytes per second; 0 for no limit.
@@ -491,6 +493,7 @@ impl Group {
             }
             Request::Append { ballot, previous, commit, .. } => {
                 speaks_for_itself(from, &ballot)?;
+                self.defend_live_history(ballot, commit).await?;
                 self.hear(ballot.term);
                 if self.contradicts_commits(&ballot, previous, &entries).await? {
                     return Ok(Answer::Conflict);

@@ -18,6 +18,7 @@ mod commit_batch;
 mod config;
 mod consensus;
 mod contacts;
+mod displacement;
 mod election_timer;
 mod entry;
 mod error;

@@ -135,7 +135,11 @@ impl Group {
     }
 
     /// The leader's last commit, once it has the proof.
-    async fn confirmed_commit(&self, read: Read, until: Instant) -> Result<Position, ReadError> {
+    pub(crate) async fn confirmed_commit(
+        &self,
+        read: Read,
+        until: Instant,
+    ) -> Result<Position, ReadError> {
         if let Some(commit) = self.try_commit(&read)? {
             return Ok(commit);
         }

@@ -29,6 +29,8 @@ mod machine;
 #[cfg(test)]
 mod overload;
 #[cfg(test)]
+mod reverts;
+#[cfg(test)]
 mod run;
 #[cfg(test)]
 mod suspicion;

@@ -259,6 +259,44 @@ fn writes_that_an_unnoticed_revert_lost_are_set_aside() {
 
 // test: slice, slow
 #[test]
+fn a_lost_history_with_higher_terms_does_not_displace_the_live_one() {
+    if skipped(postgres::missing()) {
+        return;
+    }
+    let mut site = Site::start();
+    site.promote("n1");
+    site.cluster.stop("n2");
+    site.cluster.wait_state("n2", NodeState::Left);
+    snapshot_without_election(&site.cluster, "n3");
+    let before = site.written.clone();
+    // Each restart costs every group an election.
+    for _ in 0..4 {
+        ["n1", "n3"].into_iter().for_each(|node| crash(&mut site.cluster, node));
+        ["n1", "n3"].into_iter().for_each(|node| site.cluster.restart(node));
+        site.write();
+    }
+    crash(&mut site.cluster, "n1");
+    revert(&mut site.cluster, "n3");
+    ["n2", "n3"].into_iter().for_each(|node| site.cluster.restart(node));
+    site.written = before;
+    site.via = "n2".to_owned();
+    site.write();
+    site.cluster.restart("n1");
+    site.wait_reported("n1 had writes that the cluster lost");
+    let saved = "cd $1; ls -d control/diverged* pg/*diverged* tails/shop-* || true";
+    eventually("n1 sets aside its history", SOON, || {
+        let files = shell(&site.cluster, "n1", saved);
+        ["control/", "pg/", "tails/"].into_iter().all(|it| files.contains(it))
+    });
+    site.wait_whole();
+    site.promote("n1");
+    site.via = "n1".to_owned();
+    site.verify();
+    shell(&site.cluster, "n1", &format!("grep -qr {MARKER}-3 $1/pg/*diverged*"));
+}
+
+// test: slice, slow
+#[test]
 fn all_nodes_return_from_snapshots_of_different_moments() {
     if skipped(postgres::missing()) {
         return;

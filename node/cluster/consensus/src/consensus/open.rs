@@ -173,6 +173,7 @@ impl Consensus {
             sleep,
             returning,
             divergence: Mutex::default(),
+            stale_term: std::sync::atomic::AtomicU64::default(),
             heard: Mutex::default(),
             copy_rate: Default::default(),
             timer,

@@ -299,6 +299,11 @@ impl Cluster {
         self.start(id).await;
     }
 
+    /// Reverts the disk of a crashed node to before its first start.
+    pub(super) fn erase(&self, id: NodeId) {
+        self.nodes().get_mut(&id).unwrap().disk = SimDisk::new(id.0);
+    }
+
     /// The disk of a node will fail one of its next syncs.
     pub(super) fn fail_sync(&self, id: NodeId, after: u64) {
         let nodes = self.nodes();
