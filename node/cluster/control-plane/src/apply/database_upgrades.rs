@@ -93,6 +93,7 @@ impl Attempt<'_> {
         std::mem::swap(&mut active.shards, &mut other.shards);
         std::mem::swap(&mut active.postgres, &mut other.postgres);
         active.postgres.logins = std::mem::take(&mut other.postgres.logins);
+        active.postgres.restricted_roles = other.postgres.restricted_roles.take();
         let expires_ms = self.proposal.at_ms.saturating_add(keep_ms);
         active.postgres.expires_ms = None;
         other.name = inactive_name(&active.name, from);

@@ -107,6 +107,9 @@ impl Attempt<'_> {
                 record.postgres.logins.extend(login.clone().map(|it| (name.clone(), it)));
                 record.postgres.logins_index = Some(self.index);
             }
+            DatabaseCommand::RequireLogin { roles } => {
+                record.postgres.restricted_roles = Some(roles.clone());
+            }
             DatabaseCommand::Upgrade(command) => self.upgrade_database(&mut record, *command)?,
             DatabaseCommand::SetImport(import) => self.set_import(&mut record, import)?,
             DatabaseCommand::Citus(command) => command.apply(&mut record.postgres),

@@ -2,6 +2,8 @@
 //!
 //! A role exists before nodes accept its password, and until they all refuse it.
 
+use std::collections::BTreeMap;
+
 use rung_api::{DatabaseRole, RoleAccess, RoleChange, RoleNameError};
 use rung_bundle::Manifest;
 use rung_proto::{Code, Failure};
@@ -10,7 +12,7 @@ use super::databases::{database_subject, find_database};
 use super::{Planned, STEP_MS};
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
-use crate::state::logins::{LoginRecord, Logins};
+use crate::state::logins::{LoginRecord, Logins, check_login};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::{DatabaseRecord, State, StoreKind};
 
@@ -95,6 +97,25 @@ pub(super) fn deploy_steps(
     let mut steps = vec![job(&format!("create the login {name}"), database, name, change)];
     steps.extend(set_password(database, name, Some(login)));
     Ok(steps)
+}
+
+/// Refuses a release without `[db] login` after an import with restricted roles. `new_env` has the
+/// names of its variables, if the deploy sets them.
+pub(super) fn check_deploy(
+    manifest: &Manifest,
+    new_env: Option<&[String]>,
+    state: &State,
+) -> Result<(), Failure> {
+    let database = state.database(&manifest.name);
+    let Some(roles) = database.and_then(|it| it.postgres.restricted_roles.as_ref()) else {
+        return Ok(());
+    };
+    let old = state.apps.get(&manifest.name).into_iter().flat_map(|app| app.env_names.keys());
+    let env: BTreeMap<_, _> = match new_env {
+        Some(names) => names.iter().map(|name| (name.clone(), ())).collect(),
+        None => old.map(|name| (name.clone(), ())).collect(),
+    };
+    check_login(manifest, &env, roles)
 }
 
 pub(super) fn set_login(database: &str, name: &str, login: Option<&LoginRecord>) -> Command {

@@ -61,6 +61,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
         return Ok(None);
     }
     refuse_without_hosts(manifest, state, view)?;
+    super::database_roles::check_deploy(manifest, env.as_ref().map(|it| &it.1[..]), state)?;
     let number = existing.map_or(1, AppRecord::next_release);
     let drain = existing.map_or(0, drain_ms).max(turnover_ms(manifest));
 

@@ -464,6 +464,8 @@ pub enum DatabaseCommand {
     Configure { settings: BTreeMap<String, String> },
     /// Adds, replaces or removes a further login of a database on PostgreSQL.
     SetLogin { name: String, login: Option<crate::state::logins::LoginRecord> },
+    /// Records that an import has policies that restrict these roles.
+    RequireLogin { roles: String },
     /// A step of a major version upgrade of PostgreSQL.
     Upgrade(UpgradeCommand),
     /// Records the next step of an import, or confirms the current one.

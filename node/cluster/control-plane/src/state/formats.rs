@@ -129,6 +129,9 @@ impl Command {
             Command::Database { change: DatabaseCommand::SetLogin { .. }, .. } => {
                 rung_api::DatabaseRole::FORMAT
             }
+            Command::Database { change: DatabaseCommand::RequireLogin { .. }, .. } => {
+                rung_bundle::Manifest::OWNER_LOGIN_FORMAT
+            }
             Command::Database { change: DatabaseCommand::SetImport(_), .. } => {
                 rung_api::import::FORMAT
             }

@@ -4,9 +4,13 @@
 use std::collections::BTreeMap;
 
 use rung_api::RoleAccess;
+use rung_bundle::Manifest;
+use rung_proto::{Code, Failure};
 use serde::{Deserialize, Serialize};
 
 use super::State;
+use super::formats::not_yet;
+use super::store_variables::DATABASE;
 
 /// By name.
 pub type Logins = BTreeMap<String, LoginRecord>;
@@ -17,6 +21,39 @@ pub struct LoginRecord {
     pub verifier: String,
     /// What its role is created with, after a restore to a time before it existed.
     pub access: RoleAccess,
+}
+
+/// Refuses to import a dump with the restricted `roles` while the app connects as the owner.
+///
+/// # Errors
+/// When a running release has no `[db] login`, or not all nodes could enforce one.
+pub fn check_import(database: &str, roles: &str, state: &State) -> Result<(), Failure> {
+    if state.format < Manifest::OWNER_LOGIN_FORMAT {
+        return Err(not_yet("an import with row-level security", &[]));
+    }
+    let Some(app) = state.apps.get(database) else { return Ok(()) };
+    let mut running = app.releases.iter().filter(|(number, _)| app.runs(**number));
+    running.try_for_each(|(_, release)| check_login(&release.manifest, &app.env_names, roles))
+}
+
+/// Refuses a release that would connect as the owner without saying so. `env` has the names of
+/// its variables from `ctl env`.
+pub(crate) fn check_login<T>(
+    manifest: &Manifest,
+    env: &BTreeMap<String, T>,
+    roles: &str,
+) -> Result<(), Failure> {
+    let uses_database = manifest.db.is_some() || DATABASE.own_variables(manifest, env).is_empty();
+    if !uses_database || manifest.db_login.is_some() || manifest.db_login_is_owner {
+        return Ok(());
+    }
+    let app = &manifest.name;
+    Err(Failure::new(Code::Precondition, format!("{app} would bypass row-level security"))
+        .because(format!("it connects as the owner, but the imported policies restrict {roles}"))
+        .next(format!(
+            "deploy it with `[db] login` set to its role (a role {app} becomes {app}_app), or to \
+             \"{app}\" if it may see every row"
+        )))
 }
 
 impl State {

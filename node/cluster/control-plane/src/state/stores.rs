@@ -191,6 +191,10 @@ pub struct PostgresRecord {
     /// The log index at which `logins` last changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logins_index: Option<u64>,
+    /// The roles that the policies of an import restrict, for messages. If it is set, a deploy
+    /// needs `[db] login`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restricted_roles: Option<String>,
 }
 
 impl PostgresRecord {
