@@ -6,6 +6,7 @@
 # test: slice; workers::shutdown Shutdown
 # test: long; workers::probation_exceptions Probation.test_no_fix_is_blocked
 
+import hashlib
 import shutil
 import signal
 import socket
@@ -52,6 +53,7 @@ import os, signal, sys, time
 def note(event):
     with open(f"{os.environ['NOTES']}/{sys.argv[1]}", "a") as file:
         print(event, file=file)
+os.umask(0)  # The app has another user on each node.
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 note("start")
 signal.sigwait([signal.SIGTERM])
@@ -207,9 +209,9 @@ class Singleton(Apps):
             f"[worker.mail]\ncommand = '/usr/bin/python3 clock.py mail'\n{BACKLOG}\n"
         )
 
-        def drain():
-            workers = self.rung.status()["apps"][0]["workers"]
-            return self.ctl("node", "drain", workers[0]["instances"][0]["node"], "--yes")
+        def host():
+            name = self.rung.status()["apps"][0]["workers"][0]["instances"][0]["node"]
+            return next(it for it in self.rung.nodes if it.name == name)
 
         self.expect(self.deploy("shop", sections, {"clock.py": CLOCK}))
         self.expect(self.deploy("shop", sections, {"version": "2"}))
@@ -218,9 +220,16 @@ class Singleton(Apps):
             self.expect(self.ctl(*change))
         self.rung.add_node()
         self.expect(self.ctl("rebalance"))
-        self.expect(drain())
-        wait_for("the last start", lambda: len(self.noted("clock")) >= 11)
-        self.assertEqual(self.noted("clock"), ["start", "exit"] * 5 + ["start"])
+
+        rebooted = host()
+        rebooted.stop()
+        wait_for("the start on another node", lambda: len(self.noted("clock")) >= 11)
+        rebooted.start()
+        wait_for("the node's return", self.rung.is_settled)
+
+        self.expect(self.ctl("node", "drain", host().name))
+        wait_for("the last start", lambda: len(self.noted("clock")) >= 13)
+        self.assertEqual(self.noted("clock"), ["start", "exit"] * 6 + ["start"])
 
 
 class Shutdown(Apps):
@@ -264,15 +273,16 @@ class Shutdown(Apps):
         self.assertEqual(self.noted("mail"), ["start", "OK"])
 
         self.node.start()
-        self.assertIn("succeeded", self.rung.ctl("cron", "ls", "-o", "wide"))
+        self.assertIn(" ok, ", self.rung.ctl("cron", "ls"))
         self.node.kill()
 
     def test_an_upgrade_waits_for_jobs_and_so_does_its_launcher(self):
         binary = Path(shutil.copy(self.rung.folder / "rungd", self.rung.folder / "next"))
         with binary.open("ab") as file:
             file.write(b"another build")
+        options = ["--sha256", hashlib.sha256(binary.read_bytes()).hexdigest(), "--health-timeout", "30s"]
         with ThreadPoolExecutor() as threads:
-            upgrade = threads.submit(self.ctl, "upgrade", binary, "--allow-downtime", "--health-timeout", "30s", "--yes")
+            upgrade = threads.submit(self.ctl, "upgrade", "--to", binary, "--allow-downtime", *options)
             wait_for("the worker's signal", lambda: "with SIGTERM" in self.rung.ctl("logs", "shop"))
             with self.assertRaises(TimeoutError):
                 upgrade.result(35)

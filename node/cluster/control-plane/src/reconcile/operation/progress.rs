@@ -2,6 +2,7 @@
 
 use rung_api::UpgradePhase;
 use rung_api::soft::{CopyKind, CopyState, CopyStatus, InstanceState};
+use rung_proto::run::RunPhase;
 use rung_proto::{Code, Failure, NodeId, Role};
 
 use crate::decisions::instances::BAD_RELEASE_RESTARTS;
@@ -55,15 +56,14 @@ pub(super) fn reached(step: &StepRecord, state: &State, view: &View) -> u64 {
             let slots = databases::slots_in_place(database, state, view);
             slots.max(step.reached + u64::from(has_compacted))
         }
-        // A node that restarts first lets its workers finish, which their `drain_timeout` bounds.
+        // A node that restarts first lets its jobs finish, and bounds that wait itself.
         Work::Upgrade(_) => {
             let finishes_jobs = view.soft.values().any(|soft| {
+                let mut workers = soft.instances.iter().filter(|it| it.process.is_some());
                 view.is_up(soft.node)
                     && matches!(soft.upgrade.attempt, Some((_, UpgradePhase::Stopping)))
-                    && soft
-                        .instances
-                        .iter()
-                        .any(|it| it.process.is_some() && it.state == InstanceState::Draining)
+                    && (workers.any(|it| it.state == InstanceState::Draining)
+                        || soft.runs.iter().any(|it| it.phase == RunPhase::Running))
             });
             if finishes_jobs { view.now_ms / 5_000 } else { 0 }
         }
