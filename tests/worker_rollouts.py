@@ -226,6 +226,7 @@ class Singleton(Apps):
         wait_for("the start on another node", lambda: len(self.noted("clock")) >= 11)
         rebooted.start()
         wait_for("the node's return", self.rung.is_settled)
+        self.assertNotRegex(rebooted.log.read_text().rpartition('"stopping"')[2], r'"from":"Starting"')
 
         self.expect(self.ctl("node", "drain", host().name))
         wait_for("the last start", lambda: len(self.noted("clock")) >= 13)

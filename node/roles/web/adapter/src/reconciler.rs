@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rung_control_plane::State;
 use rung_control_plane::decisions::instances::is_exclusive;
@@ -18,6 +18,9 @@ use crate::service_filters::ServiceFilters;
 
 /// How soon missing variables are requested again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long the workers of a starting node wait for the current control state. Without a quorum,
+/// they then start from the cached one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Releases from this format on have passed the present health check in their deploy.
 const HEALTH_FORMAT: u32 = 20;
 
@@ -30,6 +33,7 @@ struct Reconciler {
     role: Arc<WebRole>,
     retry: Timer,
     filters: ServiceFilters,
+    started: Instant,
 }
 
 pub fn spec(role: Arc<WebRole>) -> ChildSpec {
@@ -39,6 +43,7 @@ pub fn spec(role: Arc<WebRole>) -> ChildSpec {
         Reconciler {
             role: Arc::clone(&role),
             filters: ServiceFilters::default(),
+            started: Instant::now(),
             retry: cx.timer(|| ReconcilerMessage::Reconcile),
         }
     })
@@ -79,14 +84,18 @@ impl Reconciler {
     async fn instances(&self, state: &State) -> Vec<InstanceSpec> {
         let (host, web) = (&self.role.host, &self.role.web);
         let (mut specs, mut environments) = (Vec::new(), BTreeMap::new());
+        // A state that predates this start may list a scheduler that has moved to another node.
+        let may_be_stale = self.started.elapsed() < CATCH_UP_TIMEOUT
+            && state.nodes.get(&host.id).is_none_or(|it| it.incarnation < host.incarnation);
         for record in state.instances.values().filter(|record| record.node == host.id) {
             let Some(app) = state.apps.get(&record.app) else { continue };
             let Some(release) = app.releases.get(&record.release) else { continue };
             // Only a new instance needs variables: a listed one keeps its first specification.
             let mut env = Environment::new();
             if !record.drain && !web.is_listed(record.id) {
-                if release.manifest.mounts_volume(record.process.as_deref())
-                    && !self.role.volumes.may_start(state, &app.name)
+                if may_be_stale && record.process.is_some()
+                    || release.manifest.mounts_volume(record.process.as_deref())
+                        && !self.role.volumes.may_start(state, &app.name)
                 {
                     self.retry.set(RETRY_DELAY);
                     continue;

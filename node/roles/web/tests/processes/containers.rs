@@ -107,3 +107,19 @@ async fn a_container_outlives_the_shutdown_of_a_program_behind_a_launcher() {
     bench.reconcile(&[&InstanceSpec { drain: true, ..spec }]);
     eventually("stopped", || volume.join("data/stopped").exists()).await;
 }
+
+#[tokio::test]
+async fn a_pipeline_in_a_container_passes_on_the_last_output() {
+    let Some(bench) = privileged().await else { return };
+    let volume = volume::path(&bench.root.join("web"), "app", 1);
+    fs::create_dir_all(&volume).unwrap();
+    let script = "echo 'trap \"sleep 0.1; echo stopped\" TERM; \"$@\" >/dev/null & wait' >/server\n\
+                  /busybox sh /server \"$@\" | /busybox tee /data/log; exit";
+    let spec = image(&bench, 1, script, "[volume]\ndirs = ['/data']");
+    let spec = InstanceSpec { volume: Some(1), ..spec };
+    bench.reconcile(&[&spec]);
+    bench.healthy(1).await;
+    bench.reconcile(&[&InstanceSpec { drain: true, ..spec }]);
+    let log = || fs::read_to_string(volume.join("data/log")).unwrap();
+    eventually("the last line", || log() == "stopped\n").await;
+}
