@@ -156,6 +156,10 @@ impl Config {
             sections[0] += &format!("\ndomain = {}", string(&self.domain));
         }
         sections[0] += "\nsandbox = true";
+        if self.web.is_none() && self.is_static_site() {
+            // A `[web]` section would suggest that the site has a process.
+            sections[0] += &format!("\n{}", HTTPS_REDIRECT.replace("\nhttps", "\nweb.https"));
+        }
         let mut build = "# Installs dependencies and builds on a node.\n[build]".to_owned();
         for (name, commands) in [("before", &self.before_build), ("after", &self.after_build)] {
             build += &key(name, Some(&commands.join("; ")).filter(|it| !it.is_empty()));
@@ -187,7 +191,6 @@ impl Config {
                 format!("# Served by php-fpm.\n[web]\ndocument_root = {}", string(root))
             }
         });
-        let web = web.or_else(|| self.is_static_site().then(|| "[web]".to_owned()));
         let sticky = if self.sticky.is_some() { "\nsticky = true" } else { "" };
         sections.extend(web.map(|section| format!("{section}{sticky}\n{HTTPS_REDIRECT}")));
         sections.extend(
