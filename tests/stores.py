@@ -85,7 +85,14 @@ def variables():
         ctl(rung, "db create shop")
         expect(urls(rung, "shop"), OWN)
 
-        expect(set(re.findall(r"overrides the app's own (\w+)", deploy(rung, "shop", SECTIONS))), set(OWN))
+        refusal = deploy(rung, "shop", SECTIONS, status=5)
+        assert "own DATABASE_URL and QUEUE_URL and REDIS_URL" in refusal, refusal
+        expect(urls(rung, "shop"), OWN)
+        output = deploy(rung, "shop", SECTIONS, "--accept-data-loss")
+        expect(set(re.findall(r"overrides the app's own (\w+)", output)), set(OWN))
+        # Neither a later deploy nor a new app switches.
+        deploy(rung, "shop", SECTIONS)
+        deploy(rung, "new", "[db]", f"--env-file {env_file(rung, OWN)}")
         expect(urls(rung, "shop"), RUNG)
         assert "the app shop uses shop" in ctl(rung, "db rm shop", 5)
         expect(set(re.findall(r"switches to its own (\w+)", deploy(rung, "shop"))), set(OWN))
@@ -107,8 +114,11 @@ def variables():
             DATABASE_REPLICA_URL = { template = "${DATABASE_URL}?a=b" }
             CACHE_URL = { from = "REDIS_URL" }
         """)
-        assert "a worker implies [queue]" in output and "DATABASE_URL" not in output, output
-        expect(urls(rung, "shop"), RUNG | dict.fromkeys(["CACHE_URL", "REDIS_URL"], OWN["REDIS_URL"]))
+        assert "QUEUE_URL" not in output and "DATABASE_URL" not in output, output
+        own = dict.fromkeys(["CACHE_URL", "REDIS_URL"], OWN["REDIS_URL"])
+        expect(urls(rung, "shop"), RUNG | own | {"QUEUE_URL": OWN["QUEUE_URL"]})
+        ctl(rung, "env rm shop QUEUE_URL")
+        expect(urls(rung, "shop"), RUNG | own)
 
 
 def upgrade():

@@ -229,6 +229,10 @@ pub struct RestoreOptions {
     /// Point in time to restore, such as 2026-11-29T12:00:00Z [default: latest]
     #[arg(long, value_name = "TIME", requires = "restore", value_parser = parse_point)]
     pub at: Option<Point>,
+    /// With --at: keep the newest variables, add those that only that time has, or take that
+    /// time's [default: current, unless only that time has one]
+    #[arg(long, value_name = "current|merged|backup", requires = "at")]
+    pub variables: Option<rung_api::RestoredVariables>,
 }
 
 /// Milliseconds since 1970, or `None` for the latest point.

@@ -27,7 +27,7 @@ impl RestoreOptions {
     /// # Errors
     /// See [`Recovery::prepare`].
     pub fn prepare(&self, data: &Path) -> Result<Option<Recovery>, Failure> {
-        let Self { restore, key, endpoint, region, credentials_file, at } = self.clone();
+        let Self { restore, key, endpoint, region, credentials_file, at, variables } = self.clone();
         let options = restore.zip(key).map(|(target, key_file)| RecoveryOptions {
             target,
             endpoint,
@@ -35,6 +35,7 @@ impl RestoreOptions {
             credentials_file,
             key_file,
             at_ms: at.and_then(|point| point.0),
+            variables,
             list_ranges: LIST_RANGES,
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

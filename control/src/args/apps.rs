@@ -143,7 +143,8 @@ pub enum AppCommand {
         after_help = "By default, the app's stores are retained for a future app of the same name.\n\
         --with-data lists them with their sizes and backups, and deletes them after the\n\
         app is removed. Only the database gets a final backup (see `ctl db rm`); save\n\
-        the others with `ctl backup setup` or `ctl files cp`.\n\n\
+        the others with `ctl backup setup` or `ctl files cp`. If a backup fails, nothing\n\
+        is deleted.\n\n\
         Examples:\n  \
         ctl app rm photos --dry-run\n  \
         ctl app rm photos\n  \
@@ -155,6 +156,9 @@ pub enum AppCommand {
         /// Also delete the app's database, jobs, Redis, volume, and bucket with all files
         #[arg(long)]
         with_data: bool,
+        /// Skip the final backup, and the upload of the last changes to the off-site backup
+        #[arg(long, requires = "with_data")]
+        without_backup: bool,
         #[command(flatten)]
         countdown: Countdown,
         #[command(flatten)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rung_api::ArchiveMoment;
+use rung_api::{ArchiveMoment, RestoredVariables};
 
 use super::archives::parse_moment;
 use super::{ChangeOptions, Patience};
@@ -112,7 +112,7 @@ pub struct RestoreArguments {
     /// Restore a copy under this name, on the domain NAME.localhost; the original is untouched
     #[arg(long = "as", value_name = "NAME")]
     pub name: Option<String>,
-    /// Replace the data, variables and current release of an existing app or database
+    /// Replace the data and current release of an existing app or database
     #[arg(long)]
     pub accept_data_loss: bool,
     /// Confirm that the unreachable nodes with the app's data are shut down or isolated
@@ -121,6 +121,13 @@ pub struct RestoreArguments {
     /// Restore only the stores that are lost; keep the others, the release and the variables
     #[arg(long, requires = "accept_data_loss", conflicts_with = "name")]
     pub only_lost: bool,
+    /// Keep the current variables, add those that only the backup has, or take the backup's
+    /// [default: current, unless only the backup has one]
+    #[arg(long, value_name = "current|merged|backup", conflicts_with = "only_lost")]
+    pub variables: Option<RestoredVariables>,
+    /// Start the copy even if it has the URL of the original's outside database, Redis or broker
+    #[arg(long, requires = "name")]
+    pub share_stores: bool,
     #[command(flatten)]
     pub countdown: Countdown,
     /// Show the plan without applying it; exit 3

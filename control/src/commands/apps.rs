@@ -97,8 +97,13 @@ async fn remove_with_data(
 ) -> Result<Exit, Trouble> {
     let status = client.status().await?;
     let runs = status.apps.iter().any(|it| it.name == app);
+    // The expiry of a preview waits for no backup either.
+    let is_preview = status.apps.iter().any(|it| it.name == app && it.expires_ms.is_some());
+    let flush = || async {
+        if is_preview { Ok(()) } else { flush_before_removal(screen, client, &app).await }
+    };
     // The configuration can be backed up only while the app exists.
-    let is_flushed = flush_before_removal(screen, client, &app).await;
+    flush().await?;
     if runs {
         let change = Change::RemoveApp { app: app.clone() };
         let removed = mutation::run(screen, client, change, &options).await?;
@@ -108,9 +113,9 @@ async fn remove_with_data(
         options.if_index = None;
     }
     let back_up = async {
-        if runs && is_flushed {
+        if runs {
             // Its processes may have written more before they stopped.
-            flush_before_removal(screen, client, &app).await;
+            flush().await?;
         }
         match status.db.iter().any(|shard| shard.database == app) {
             true => databases::last_backup(client, &app).await.map(Some),
@@ -167,12 +172,12 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
         }
         AppCommand::Block(arguments) => return block(screen, client, arguments, true).await,
         AppCommand::Unblock(arguments) => return block(screen, client, arguments, false).await,
-        AppCommand::Rm { app, with_data, countdown, options } => {
+        AppCommand::Rm { app, with_data, without_backup, countdown, options } => {
             if !with_data {
                 return mutation::run(screen, client, Change::RemoveApp { app }, &options).await;
             }
             // A deployer removes a preview as its expiry does, without a final backup.
-            let has_final_backup = is_admin(client).await?;
+            let has_final_backup = !without_backup && is_admin(client).await?;
             let change = Change::RemoveAppAndData { app: app.clone(), backup: None };
             let deletion = Deletion::App { name: &app, has_final_backup };
             countdown.before(screen, client, deletion, &change, &options).await?;

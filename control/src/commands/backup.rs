@@ -92,21 +92,21 @@ fn show(screen: &Screen, status: &BackupStatus) -> Exit {
     Exit::Done
 }
 
-/// Uploads the last changes of an app or a database, if backups are set up. A failure is only a
-/// warning, so that a broken target or store cannot prevent a removal. Returns false after one.
-pub async fn flush_before_removal(screen: &Screen, client: &Client, name: &str) -> bool {
-    let flushed = async {
-        if client.fetch(GetBackupStatus).await?.apps.iter().any(|app| app.name == name) {
-            flush(screen, client, Some(name), Instant::now() + REMOVAL_FLUSH_TIMEOUT).await?;
-        }
-        Ok(())
-    };
-    let Err(Failure { what, .. }) = flushed.await else { return true };
-    screen.note(&format!(
-        "warning: the off-site backup may lack the last changes of {name}: {}",
-        clean(&what)
-    ));
-    false
+/// Uploads the last changes of an app or a database, if backups are set up.
+pub async fn flush_before_removal(
+    screen: &Screen,
+    client: &Client,
+    name: &str,
+) -> Result<(), Failure> {
+    if !client.fetch(GetBackupStatus).await?.apps.iter().any(|app| app.name == name) {
+        return Ok(());
+    }
+    let flushed = flush(screen, client, Some(name), Instant::now() + REMOVAL_FLUSH_TIMEOUT).await;
+    flushed.map(drop).map_err(|failure| {
+        Failure::new(Code::DataLoss, format!("the data of {name} was not deleted"))
+            .because(format!("{}: {}", failure.what, failure.why))
+            .next("try again when `ctl backup now` succeeds, or add --without-backup")
+    })
 }
 
 /// Waits until the target has everything that was acknowledged before the call, for one

@@ -182,7 +182,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
             let backup = match without_backup || options.dry_run {
                 true => None,
                 false => {
-                    super::backup::flush_before_removal(screen, client, &name).await;
+                    super::backup::flush_before_removal(screen, client, &name).await?;
                     Some(last_backup(client, &name).await?)
                 }
             };

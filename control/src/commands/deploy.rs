@@ -61,7 +61,7 @@ async fn deploy_app(
     let DeployArguments { folder: path, env_file, image, variant, unsaved, options, .. } =
         arguments;
     let selected = variant::select(&path, &variant, image.is_some())?;
-    let variant::Selected { folder, rung_toml, notes } = &selected;
+    let variant::Selected { folder, rung_toml, notes, original } = &selected;
     notes.iter().for_each(|note| screen.note(&clean(note)));
     // Standard input may be redirected from a file in the folder.
     let excluded = env_file
@@ -91,6 +91,7 @@ async fn deploy_app(
     };
     let mut request = crate::mutation::request(change);
     request.source = Some(Box::new(source));
+    request.guard.get_or_insert_default().original.clone_from(original);
     request.guard.get_or_insert_default().unmount.clone_from(&unsaved.unmount);
     let mounts = packed.manifest.volume_dirs().iter().cloned().map(PlannedMount::App).collect();
     Box::pin(crate::unsaved::protect(

@@ -39,6 +39,8 @@ pub async fn run(
         accept_data_loss: args.accept_data_loss && !args.only_lost,
         only_lost: args.only_lost,
         confirm_fenced: args.confirm_fenced,
+        variables: args.variables,
+        share_stores: args.share_stores,
         dry_run: args.dry_run,
         requested_by: mutation::requested_by(),
     };

@@ -60,6 +60,9 @@ impl Deploy {
         if arguments.image.is_some() {
             return Err(invalid("--image does not apply; each service names its image"));
         }
+        let is_checked = arguments.variant.name.is_some() && !arguments.variant.share_stores;
+        let original = table.get("name").and_then(Value::as_str).filter(|_| is_checked);
+        let original = original.map(str::to_owned);
         apply_variant(&mut table, &mut settings, &arguments.variant)?;
         let folder = path.with_file_name(".").canonicalize().map_err(invalid)?;
         let read = |path: &Path| {
@@ -72,6 +75,7 @@ impl Deploy {
         let guard = DataGuard {
             accept_missing_secrets: arguments.unsaved.accept_missing_secrets,
             readers: resolved.readers_of_unset(&input, &settings),
+            original,
             ..DataGuard::default()
         };
         let mut deploy = Self { folder: folder.clone(), table, settings, resolved, guard };

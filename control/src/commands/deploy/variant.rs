@@ -16,6 +16,8 @@ pub struct Selected {
     pub rung_toml: Vec<u8>,
     /// The changes that the user did not specify.
     pub notes: Vec<String>,
+    /// See [`rung_api::DataGuard::original`].
+    pub original: Option<String>,
 }
 
 /// The folder as the builder will see it.
@@ -62,7 +64,8 @@ pub fn select(path: &Path, variant: &Variant, is_image: bool) -> Result<Selected
         rung_toml = table.to_string().into_bytes();
         parse(&rung_toml).map_err(|error| usage(error.message))?;
     }
-    Ok(Selected { folder: folder.to_owned(), rung_toml, notes })
+    let original = (variant.name.is_some() && !variant.share_stores).then_some(original.name);
+    Ok(Selected { folder: folder.to_owned(), rung_toml, notes, original })
 }
 
 fn invalid(path: &Path, error: ManifestError) -> Failure {
@@ -181,7 +184,8 @@ mod tests {
         std::fs::write(folder.path().join("rung.toml"), SHOP).unwrap();
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         let (name, expires) = (Some(name.to_owned()), Some("7d".to_owned()));
-        let variant = Variant { name, domain: list(domains), service: list(services), expires };
+        let (domain, service) = (list(domains), list(services));
+        let variant = Variant { name, domain, service, expires, ..Variant::default() };
         Ok(rung_bundle::manifest::read_manifest(
             &select(folder.path(), &variant, false)?.rung_toml,
         )?)

@@ -1,6 +1,7 @@
 //! Off-site backups and restores.
 
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -158,6 +159,35 @@ pub struct AppRestoreRequest {
     /// node that does not know it refuses the request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub only_lost: bool,
+    /// The default is `Current`, but refuses the restore if only the backup has a variable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub variables: Option<RestoredVariables>,
+    /// Whether a copy starts even if it has the URL of one of the original's outside stores.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_stores: bool,
     pub dry_run: bool,
     pub requested_by: String,
+}
+
+/// The variables that a restored app gets, if they have changed since the backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestoredVariables {
+    Current,
+    /// The current ones, and those that only the backup has.
+    Merged,
+    Backup,
+}
+
+impl FromStr for RestoredVariables {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "current" => Ok(Self::Current),
+            "merged" => Ok(Self::Merged),
+            "backup" => Ok(Self::Backup),
+            _ => Err("expected current, merged or backup"),
+        }
+    }
 }

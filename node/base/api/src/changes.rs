@@ -386,6 +386,9 @@ pub struct DataGuard {
     /// For unset variables of the Compose files: the services that read them, each with the variable
     /// that it gets, or an empty string for another setting. Any service may read an unlisted one.
     pub readers: BTreeMap<String, BTreeSet<(String, String)>>,
+    /// For a deploy under another name: the app whose outside stores it must not start with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub original: Option<String>,
     /// The directories of the volume that the new release no longer mounts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmount: Vec<String>,

@@ -61,7 +61,7 @@ pub use archives::{
 };
 pub use backups::{
     AppBackup, AppRestoreRequest, BackupChange, BackupClaim, BackupProgress, BackupSecrets,
-    BackupSetup, BackupStatus, BackupTarget, PendingRetention, TrialRestore,
+    BackupSetup, BackupStatus, BackupTarget, PendingRetention, RestoredVariables, TrialRestore,
 };
 pub use cache::{
     CacheEntry, CacheKey, CacheNode, CacheOverview, CacheTop, CacheTopKey, CacheUrl, CacheValue,

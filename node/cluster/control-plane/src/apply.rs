@@ -162,6 +162,9 @@ impl Attempt<'_> {
                             self.settle_legacy_stores(app);
                         }
                     }
+                    if reached.contains(&crate::state::store_variables::IMPLIED_QUEUE_FORMAT) {
+                        self.keep_implied_queues();
+                    }
                     let message =
                         format!("raised the cluster format to {format}, which every node supports");
                     self.event("format", message, None, None);

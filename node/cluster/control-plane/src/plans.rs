@@ -89,6 +89,8 @@ pub struct Prepared {
     /// See [`rung_api::ChangeRequest`].
     pub adopt: Option<Box<str>>,
     pub guard: rung_api::DataGuard,
+    /// For a restored copy: the names of the variables that lead to the original's stores.
+    pub shared_stores: Option<String>,
 }
 
 /// The decrypted settings of Compose services, by the name of their sealed variable.
@@ -108,7 +110,6 @@ pub fn plan(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
-    let accepts_loss = prepared.guard.accept_data_loss;
     let accepts_loss = prepared.guard.accept_data_loss;
     let planned = match change {
         Change::Deploy { .. } | Change::DeployWithEnv { .. } => {
@@ -239,7 +240,7 @@ pub fn plan(
         own_files::check(change, accepts_loss, operation, state, view)?;
         unlogged::check(change, accepts_loss, operation, state, view)?;
         volumes::check_outage(operation, state, view)?;
-        store_variables::add_warnings(change, operation, state);
+        store_variables::check(change, accepts_loss, operation, state)?;
     }
     Ok(planned)
 }

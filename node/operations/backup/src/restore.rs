@@ -10,6 +10,7 @@ mod consistency;
 mod dns;
 mod freshness;
 mod recovery;
+mod revocations;
 mod runner;
 mod selection;
 
@@ -41,6 +42,8 @@ pub(crate) async fn request(
         accept_data_loss,
         confirm_fenced,
         only_lost,
+        variables,
+        share_stores,
         dry_run,
         requested_by,
     } = request;
@@ -51,6 +54,8 @@ pub(crate) async fn request(
     freshness::check(backups, &repository, &catalog, (&app, at_ms)).await?;
     let stored = selection::stored_bundles(&repository).await?;
     let mut request = RestoreRequest {
+        choice: variables,
+        share_stores,
         dry_run: true,
         requested_by,
         ..selection::request(&catalog, &app, at_ms, &stored)

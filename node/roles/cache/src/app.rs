@@ -29,6 +29,8 @@ pub struct AppRecord {
     pub memory: usize,
     pub policy: Policy,
     pub scope: Scope,
+    /// A change of it empties the cache.
+    pub epoch: u64,
 }
 
 /// What an app has on this node.
@@ -58,8 +60,8 @@ impl App {
     pub fn new(name: &str, config: Config, tell: Tell, directory: Arc<Directory>) -> Self {
         let mut keys = rung_resp::State::new(name, Store::new(config, now()), tell);
         keys.partition = Some(directory.clone());
-        let (scope, handover, arrivals, may_block, acknowledged) = Default::default();
-        let state = Mutex::new(State { keys, scope, directory, handover, arrivals });
+        let (scope, epoch, handover, arrivals, may_block, acknowledged) = Default::default();
+        let state = Mutex::new(State { keys, scope, epoch, directory, handover, arrivals });
         Self { name: name.to_owned(), may_block, acknowledged, state }
     }
 
@@ -88,6 +90,7 @@ pub struct State {
     pub keys: rung_resp::State,
     /// Which nodes share its keys.
     pub scope: Scope,
+    epoch: u64,
     /// The owners of its slots. It changes under the lock, so no command sees two.
     pub directory: Arc<Directory>,
     pub handover: Handover,
@@ -105,7 +108,8 @@ impl State {
     /// What the app asks for, from now on. With another scope its keys are elsewhere, and it
     /// begins anew.
     pub fn configure(&mut self, record: &AppRecord, directories: &Directories, is_new: bool) {
-        if std::mem::replace(&mut self.scope, record.scope) != record.scope || is_new {
+        if is_new || (self.scope, self.epoch) != (record.scope, record.epoch) {
+            (self.scope, self.epoch) = (record.scope, record.epoch);
             self.keys.store.clear_all();
             self.forget_arrivals();
             self.keys.all_outdated();

@@ -61,6 +61,7 @@ impl Attempt<'_> {
             }
             BackupCommand::SetPaused { app, paused } => return self.set_paused(app, *paused),
             BackupCommand::StopApp { app } => return self.stop_for_restore(app),
+            BackupCommand::EmptyCache { app } => return self.empty_cache(app),
             BackupCommand::PutApp(app) => return self.put_restored_app(app),
         };
         self.put(Update::Backup(record.map(Box::new)));

@@ -60,9 +60,25 @@ impl Attempt<'_> {
         existing.retain(|role| verifier(state, *role, name).is_some());
         for release in app.releases.values_mut() {
             release.settle_legacy_stores(&names, &existing);
+            if state.format < store_variables::IMPLIED_QUEUE_FORMAT
+                && release.manifest.uses(Role::Queue)
+            {
+                // Until then, an implied queue counts as a section.
+                release.legacy_stores.get_or_insert_default().remove(&Role::Queue);
+            }
         }
         if app != *old {
             self.put_app(app);
+        }
+    }
+
+    /// See [`AppRecord::keep_implied_queue`].
+    pub(super) fn keep_implied_queues(&mut self) {
+        for mut app in Vec::from_iter(self.machine.state.apps.values().cloned()) {
+            let name = app.name.clone();
+            app.keep_implied_queue();
+            self.put_app(app);
+            self.settle_legacy_stores(&name);
         }
     }
 

@@ -23,6 +23,12 @@ impl Attempt<'_> {
         Ok(())
     }
 
+    pub(super) fn empty_cache(&mut self, name: &str) -> Result<(), Failure> {
+        let app = self.app(name)?;
+        self.put_app(AppRecord { cache_epoch: Some(self.index), ..app });
+        Ok(())
+    }
+
     pub(super) fn put_restored_app(&mut self, restored: &RestoredApp) -> Result<(), Failure> {
         let name = &restored.name;
         // Another app may have taken a domain while the data was restored.

@@ -1,15 +1,22 @@
-//! Warnings for a change that overrides an app's variable, or switches the app to another store.
+//! Checks of a change that overrides an app's variable, or switches the app to another store.
 
 use rung_api::{Change, Finding};
+use rung_proto::{Code, Failure, Role};
 
 use super::STEP_MS;
 use crate::state::command::Command;
 use crate::state::operation::{NewOperation, StepRecord, Work};
-use crate::state::store_variables::{Binding, STORES, inherited};
+use crate::state::store_variables::{Binding, STORES, Store, inherited};
 use crate::state::{AppRecord, ReleaseRecord, State};
 
-pub(super) fn add_warnings(change: &Change, operation: &mut NewOperation, state: &State) {
-    let Some(release) = target_release(change, operation, state) else { return };
+/// Refuses a deploy that replaces the store of a running app, and adds warnings about the rest.
+pub(super) fn check(
+    change: &Change,
+    accepts_loss: bool,
+    operation: &mut NewOperation,
+    state: &State,
+) -> Result<(), Failure> {
+    let Some(release) = target_release(change, operation, state) else { return Ok(()) };
     let (manifest, name, new_app) =
         (&release.manifest, &release.manifest.name, AppRecord::default());
     let app = state.apps.get(name).unwrap_or(&new_app);
@@ -21,6 +28,28 @@ pub(super) fn add_warnings(change: &Change, operation: &mut NewOperation, state:
     });
     let env = env.as_ref().unwrap_or(&app.env_names);
     let current = app.current.and_then(|number| app.releases.get(&number));
+    let is_deploy = matches!(change, Change::Deploy { .. } | Change::DeployWithEnv { .. });
+    let is_replaced = |store: &Store| {
+        let uses_own = |old: &ReleaseRecord| {
+            store.binding(old, &app.env_names, state) == Binding::Unbound
+                && !store.own_variables(&old.manifest, &app.env_names).is_empty()
+        };
+        let is_imported = state.database(name).is_some_and(|it| it.postgres.import.is_some());
+        // A cache may be empty at any time.
+        let hides_data = store.role != Role::Cache && !(store.role == Role::Db && is_imported);
+        hides_data
+            && current.is_some_and(uses_own)
+            && manifest.uses(store.role)
+            && store.binding(&release, env, state) == Binding::Declared
+    };
+    let replaced = STORES.into_iter().filter(is_replaced);
+    let replaced = Vec::from_iter(replaced.flat_map(|it| it.own_variables(manifest, env)));
+    if is_deploy && !accepts_loss && !replaced.is_empty() {
+        let what = format!("this deploy would override the app's own {}", replaced.join(" and "));
+        return Err(Failure::new(Code::DataLoss, what)
+            .because(format!("{name} would switch to a store of Rung, and no data is copied"))
+            .next("remove the store's section from rung.toml, or switch with --accept-data-loss"));
+    }
     let warnings = STORES.into_iter().filter_map(|store| {
         if let Change::SetEnv { set, unset, .. } = change {
             set.keys().chain(unset).find(|it| store.variables.contains(&it.as_str()))?;
@@ -34,9 +63,6 @@ pub(super) fn add_warnings(change: &Change, operation: &mut NewOperation, state:
                 Some(format!("{name} switches to Rung's {noun}; no data is copied"))
             }
             _ if own.is_empty() => None,
-            Binding::Declared if role == rung_proto::Role::Queue && manifest.queue.is_none() => {
-                Some(format!("a worker implies [queue], which overrides the app's own {names}"))
-            }
             Binding::Declared => Some(format!("[{role}] overrides the app's own {names}")),
             Binding::Legacy => {
                 let Finding { message, next, .. } = store.legacy_finding(name, &own, state);
@@ -50,6 +76,7 @@ pub(super) fn add_warnings(change: &Change, operation: &mut NewOperation, state:
     });
     let step = |it| StepRecord::new(format!("warning: {it}"), Work::Apply(Vec::new()), STEP_MS);
     operation.steps.splice(..0, warnings.map(step));
+    Ok(())
 }
 
 /// The release that runs after a deploy, a rollback or a change of variables.

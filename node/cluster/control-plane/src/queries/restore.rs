@@ -3,6 +3,8 @@
 //! A node starts a `RestoreJob` when it is the job's executor and no other node reports it. It
 //! reports the outcome in its soft state, so a job runs again elsewhere if its node dies.
 
+pub mod variables;
+
 use rung_api::soft::RestoreStatus;
 use rung_proto::{Code, Failure, NodeId, OperationId};
 
@@ -199,8 +201,8 @@ pub fn warnings(state: &State) -> Vec<String> {
     };
     let warning = |app: &AppRecord| match &app.name {
         name if app.restoring && !is_running(app) => Some(format!(
-            "{name} is stopped because its restore did not finish; restore it again, or \
-             `ctl backup resume {name}` starts it with the data that it has"
+            "a restore left {name} stopped (see `ctl op ls`); restore it again, or \
+             `ctl backup resume {name}` starts it with the data and variables that it has"
         )),
         name if app.paused => Some(format!(
             "the {} of {name} are paused after a restore; `ctl backup resume {name}` starts them",

@@ -174,6 +174,9 @@ pub struct AppRecord {
     pub history: ReleaseHistory,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_change: Option<PasswordChange>,
+    /// The log index at which a restore last emptied its cache. Since format 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_epoch: Option<u64>,
     /// Set if it spanned data centers when the cluster reached format 19. It then keeps the
     /// earlier defaults until its manifest chooses, because the new ones could slow it down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

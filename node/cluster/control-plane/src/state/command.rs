@@ -396,6 +396,10 @@ pub enum BackupCommand {
     StopApp {
         app: String,
     },
+    /// Makes every node discard the keys of an app's cache, also one that applies this late.
+    EmptyCache {
+        app: String,
+    },
     /// Creates or updates an app whose data is back, and starts it.
     PutApp(Box<RestoredApp>),
 }

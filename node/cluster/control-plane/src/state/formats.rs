@@ -212,6 +212,7 @@ impl Command {
             Command::Backup(BackupCommand::RetainLater { .. }) => {
                 crate::state::restore::PARTIAL_FORMAT
             }
+            Command::Backup(BackupCommand::EmptyCache { .. }) => super::restore::CACHE_FORMAT,
             Command::Backup(_) => 10,
             // Those two bring the format that they name.
             Command::CreateCluster { .. } | Command::SetFormat { .. } => 1,

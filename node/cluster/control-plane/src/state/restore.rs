@@ -17,6 +17,9 @@ pub const OPERATION: &str = "restore";
 /// delayed changes of the retention period.
 pub const PARTIAL_FORMAT: u32 = 14;
 
+/// The cluster format from which a restore empties the app's cache.
+pub const CACHE_FORMAT: u32 = 22;
+
 /// A request to restore an app, or a database without one.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Restore {

@@ -4,6 +4,8 @@
 //! variables switch together. Before [`FORMAT`], some stores overrode them merely by existing. An
 //! app in that situation keeps the store until it adds the section or removes its variables.
 
+pub mod outside;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_api::{Finding, Severity};
@@ -15,6 +17,9 @@ use crate::state::{AppRecord, ReleaseRecord, State};
 
 /// The cluster format from which releases record their legacy stores.
 pub(crate) const FORMAT: u32 = 21;
+
+/// The cluster format from which the queue that a worker implies overrides nothing.
+pub const IMPLIED_QUEUE_FORMAT: u32 = 22;
 
 /// The stores that needed no section to override a variable before [`FORMAT`].
 const LEGACY_ROLES: [Role; 3] = [Role::Db, Role::Queue, Role::Cache];
@@ -55,11 +60,11 @@ pub const STORES: [Store; 5] = [
 /// Why a release gets the variables of a store, or does not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Binding {
-    /// The manifest has the store's section.
+    /// The manifest has the store's section, or implies it and the app sets none of its variables.
     Declared,
     /// The store exists, and the app sets none of its variables.
     Implicit,
-    /// The store overrides the app's variables, as it did before format 21.
+    /// The store overrides the app's variables, as it did in an earlier format.
     Legacy,
     /// The app keeps its own variables, if it has any.
     Unbound,
@@ -75,16 +80,24 @@ impl Store {
     ) -> Binding {
         let Self { role, .. } = self;
         let manifest = &release.manifest;
+        let has_own = || !self.own_variables(manifest, env).is_empty();
         match () {
-            () if manifest.uses(role) => Binding::Declared,
+            () if self.overrides(manifest, state.format) => Binding::Declared,
+            () if manifest.uses(role) && !has_own() => Binding::Declared,
             () if role == Role::Files && manifest.bucket.is_some() => Binding::Declared,
             // A bucket's variables would redirect every AWS client of the app.
             () if role == Role::Files => Binding::Unbound,
             () if verifier(state, role, &manifest.name).is_none() => Binding::Unbound,
-            () if self.own_variables(manifest, env).is_empty() => Binding::Implicit,
+            () if !has_own() => Binding::Implicit,
             () if release.is_legacy_store(role) => Binding::Legacy,
             () => Binding::Unbound,
         }
+    }
+
+    /// Whether the manifest selects the store even if the app sets its variables.
+    fn overrides(self, manifest: &Manifest, format: u32) -> bool {
+        let is_implied = self.role == Role::Queue && manifest.queue.is_none();
+        manifest.uses(self.role) && (!is_implied || format < IMPLIED_QUEUE_FORMAT)
     }
 
     /// Those of its variables that the app sets itself. A reference to one of them only adapts the
@@ -148,10 +161,20 @@ impl ReleaseRecord {
         let is_undecided = |store: &&Store| {
             self.is_legacy_store(store.role)
                 && (self.legacy_stores.is_some() || existing.contains(&store.role))
-                && !self.manifest.uses(store.role)
+                && !store.overrides(&self.manifest, IMPLIED_QUEUE_FORMAT)
                 && !store.own_variables(&self.manifest, env).is_empty()
         };
         self.legacy_stores = Some(STORES.iter().filter(is_undecided).map(|it| it.role).collect());
+    }
+}
+
+impl AppRecord {
+    /// Migrates an app from before [`IMPLIED_QUEUE_FORMAT`]: its workers keep Rung's queues. Its
+    /// legacy stores must be settled afterwards.
+    pub fn keep_implied_queue(&mut self) {
+        for release in self.releases.values_mut().filter(|it| it.manifest.uses(Role::Queue)) {
+            release.legacy_stores.iter_mut().for_each(|it| it.extend([Role::Queue]));
+        }
     }
 }
 
@@ -178,7 +201,8 @@ mod tests {
     use super::*;
     use crate::apply::Machine;
     use crate::samples::{Applies, cluster, put_release};
-    use crate::state::command::Command;
+    use crate::state::StoreKind;
+    use crate::state::command::{Command, DatabaseCommand};
     use crate::state::sealed::{ClusterKey, Sealed};
 
     fn app() -> String {
@@ -219,6 +243,29 @@ mod tests {
     fn a_removal_of_the_variable_that_is_rolled_back_keeps_the_store() {
         let (save, restore) = (Command::SaveEnv { app: app() }, Command::RestoreEnv { app: app() });
         assert_keeps_cache(&[set_env("CACHE_URL"), save, set_env("OTHER"), restore], 1..=4);
+    }
+
+    #[test]
+    fn an_implied_queue_overrides_a_variable_only_if_it_did_before_the_upgrade() {
+        for (position, expected) in [(0, Binding::Unbound), (4, Binding::Legacy)] {
+            let mut put = put_release("shop", 1, 0);
+            let Command::PutRelease { manifest, .. } = &mut put else { unreachable!() };
+            let text = "name = 'shop'\n[worker.mail]\ncommand = 'x'";
+            manifest.workers = rung_bundle::parse_manifest(text).unwrap().workers;
+            let (kind, verifier) = (StoreKind::Queue, String::new());
+            let change = DatabaseCommand::Create { verifier, kind };
+            let create = Command::Database { database: kind.name_for("shop"), change };
+            let finish = Command::SetCurrent { app: app(), release: 1 };
+            let mut commands = vec![put, create, set_env("QUEUE_URL"), finish];
+            commands.insert(position, Command::SetFormat { format: IMPLIED_QUEUE_FORMAT });
+            let mut machine = cluster(&["east"]);
+            machine.state.format = FORMAT;
+            for command in commands {
+                machine.done(command);
+            }
+            let (state, app) = (&machine.state, &machine.state.apps["shop"]);
+            assert_eq!(STORES[1].binding(&app.releases[&1], &app.env_names, state), expected);
+        }
     }
 
     #[test]

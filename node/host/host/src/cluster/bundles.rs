@@ -216,7 +216,7 @@ impl Bundles {
         Ok(self.read(digest, rung_bundle::layer::owner).await?.0)
     }
 
-    async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         &self,
         digest: Digest,
         read: fn(std::fs::File, &Limits) -> Result<T, ArchiveError>,

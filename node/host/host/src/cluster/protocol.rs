@@ -319,7 +319,13 @@ pub enum LeaderRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RestoreRequest {
     pub restore: Restore,
+    /// Those of the backup.
     pub variables: SecretVariables,
+    /// For both, see [`rung_api::AppRestoreRequest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub choice: Option<rung_api::RestoredVariables>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub share_stores: bool,
     /// `None` for the cluster's own target.
     pub source: Option<BackupSource>,
     pub dry_run: bool,

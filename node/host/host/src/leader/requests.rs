@@ -5,6 +5,7 @@ mod apps;
 mod backups;
 mod dns;
 mod operators;
+mod outside_stores;
 mod passwords;
 mod projects;
 mod purges;
@@ -231,6 +232,7 @@ impl LeaderRequests {
         }
         self.authorize(request, &state).await.map_err(refused)?;
         let mut prepared = self.prepare(&request.change).await.map_err(refused)?;
+        self.refuse_shared_stores(request, &prepared, &state).await.map_err(refused)?;
         prepared.adopt.clone_from(&request.adopt);
         prepared.guard = match (&request.guard, &request.change) {
             (Some(guard), _) => (**guard).clone(),

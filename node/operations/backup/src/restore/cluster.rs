@@ -61,6 +61,7 @@ async fn run(backups: &Backups, recovery: &Arc<Recovery>) -> Result<(), Failure>
         false => !journal.settled.contains(name),
     });
     tracing::info!(from = journal.target, apps = names.len(), "restoring the cluster");
+    recovery.notes.iter().for_each(|note| tracing::warn!("{note}"));
     if !journal.is_configured {
         configure(backups, recovery).await?;
         journal.is_configured = true;
@@ -114,11 +115,10 @@ async fn conclude(host: &Host, journal: &Journal, fallback: Option<String>) {
         let paused = project.and_then(|_| paused_processes(project));
         result.extend(paused.map(|it| format!("; the {it} of {} are paused", app.name)));
     }
-    let review = operator_review(host.control.state().operators.len());
     let message = format!(
         "{result}. Next: make sure that the old cluster is off and run `ctl backup resume` to \
          start workers and cron jobs; run `ctl backup setup` with a new prefix, since this cluster \
-         has no backups; add nodes with `ctl token create`{review}"
+         has no backups; add nodes with `ctl token create`"
     );
     let kind = "cluster-restored".to_owned();
     let note = Command::Note { kind, message: message.clone(), node: None, app: None };
@@ -127,17 +127,6 @@ async fn conclude(host: &Host, journal: &Journal, fallback: Option<String>) {
     match problems.is_empty() {
         true => tracing::info!("{message}"),
         false => tracing::error!("{message}"),
-    }
-}
-
-/// The new CA does not invalidate tokens: only the client checks the CA hash in a token.
-fn operator_review(operators: usize) -> &'static str {
-    match operators {
-        0 => "",
-        _ => {
-            "; review `ctl operator ls`: tokens that were revoked after the restored point are \
-             valid again until you run `ctl operator rm`"
-        }
     }
 }
 
@@ -308,16 +297,5 @@ async fn follow(host: &Host, id: OperationId) -> OperationRecord {
             // The node is stopping.
             std::future::pending::<()>().await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::operator_review;
-
-    #[test]
-    fn only_a_cluster_with_operators_is_reminded_to_review_them() {
-        assert_eq!(operator_review(0), "");
-        assert!(operator_review(1).contains("`ctl operator ls`"));
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use rung_api::BackupTarget;
+use rung_api::{BackupTarget, RestoredVariables};
 use rung_control_plane::state::StoreKind;
 use rung_host::cluster::protocol::BackupSource;
 use rung_host::machine::data_dir::{DataDir, NodeFile, disk_failure};
@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::consistency::{self, Choice};
-use super::{cluster, selection};
+use super::{cluster, revocations, selection};
 use crate::{Backups, Catalog, watermarks};
 
 pub(super) const JOURNAL_FILE: &str = "restore.json";
@@ -38,6 +38,7 @@ pub struct RecoveryOptions {
     pub credentials_file: Option<PathBuf>,
     pub key_file: PathBuf,
     pub at_ms: Option<u64>,
+    pub variables: Option<RestoredVariables>,
     pub list_ranges: ListRanges,
 }
 
@@ -69,6 +70,8 @@ pub struct Recovery {
     pub(super) points: BTreeMap<String, Choice>,
     /// Reports that `catalog` stands in for a damaged one.
     pub(super) fallback: Option<String>,
+    /// Name the secrets of `catalog` that were replaced or revoked later.
+    pub(super) notes: Vec<String>,
 }
 
 impl Recovery {
@@ -137,8 +140,13 @@ impl Recovery {
         let secrets = credentials.with_key(&key);
         let repository = Repository::open(&target, &secrets).await?;
         let mut catalogs = selection::Catalogs::list(&repository, options.at_ms).await?;
-        let catalog = catalogs.next().await?;
+        let (mut catalog, mut notes) = (catalogs.next().await?, Vec::new());
         check_time(&repository, &catalog, options).await?;
+        if options.at_ms.is_some() {
+            let mut all = selection::Catalogs::list(&repository, None).await?;
+            notes = revocations::apply(&mut catalog, &all.next().await?, options.variables)?;
+            notes.extend(all.fallback);
+        }
         let bundles = selection::stored_bundles(&repository).await?;
         let points = choose_points(&repository, &catalog, options).await?;
         Ok(Self {
@@ -148,6 +156,7 @@ impl Recovery {
             journal,
             points,
             fallback: catalogs.fallback,
+            notes,
         })
     }
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use rung_control_plane::queries::restore::is_damage;
+use rung_control_plane::state::AppRecord;
 use rung_control_plane::state::restore::{BackedUpStore, Restore};
+use rung_control_plane::state::store_variables::IMPLIED_QUEUE_FORMAT;
 use rung_control_plane::state::words::utc;
 use rung_host::cluster::protocol::{RestoreRequest, SecretVariables};
 use rung_host::machine::clock::now_ms;
@@ -181,8 +183,19 @@ pub(super) fn request(
         missing: Vec::new(),
     };
     keep_releases(&mut restore, |digest| stored.contains(&digest));
+    if catalog.format < IMPLIED_QUEUE_FORMAT {
+        restore.app.iter_mut().for_each(AppRecord::keep_implied_queue);
+    }
     let variables = SecretVariables(catalog.secrets.env.get(name).cloned().unwrap_or_default());
-    RestoreRequest { restore, variables, source: None, dry_run: false, requested_by: String::new() }
+    RestoreRequest {
+        restore,
+        variables,
+        choice: None,
+        share_stores: false,
+        source: None,
+        dry_run: false,
+        requested_by: String::new(),
+    }
 }
 
 /// Keeps the current release, and the others if all their digests are wanted.

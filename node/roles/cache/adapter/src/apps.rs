@@ -17,14 +17,15 @@ fn memory_for_all(me: NodeId, state: &State) -> u64 {
 /// limits shrink in proportion.
 pub fn records(me: NodeId, state: &State) -> Vec<AppRecord> {
     let memory = memory_for_all(me, state);
-    let wanting = || state.apps.values().filter_map(|app| Some((&app.name, app.cache()?)));
+    let wanting = || state.apps.values().filter_map(|app| Some((app, app.cache()?)));
     let wanted: u64 = wanting().map(|(_, (cache, _))| cache.memory_bytes).sum();
     let part = |bytes: u64| {
         let part = u128::from(bytes) * u128::from(memory) / u128::from(wanted.max(memory));
         usize::try_from(part).unwrap_or(usize::MAX)
     };
     let mut apps = Vec::new();
-    for (name, (cache, verifier)) in wanting() {
+    for (app, (cache, verifier)) in wanting() {
+        let (name, epoch) = (&app.name, app.cache_epoch.unwrap_or(0));
         let policy = match cache.policy {
             Eviction::Default => Policy::Default,
             Eviction::Lru => Policy::Lru,
@@ -37,7 +38,7 @@ pub fn records(me: NodeId, state: &State) -> Vec<AppRecord> {
             Ok(verifier) => {
                 let memory = part(cache.memory_bytes);
                 let scope = scope(cache);
-                apps.push(AppRecord { name: name.clone(), verifier, memory, policy, scope });
+                apps.push(AppRecord { name: name.clone(), verifier, memory, policy, scope, epoch });
             }
             Err(error) => {
                 tracing::error!(app = name, %error,

@@ -10,8 +10,8 @@ const LIMIT: usize = 1 << 20;
 
 fn small(policy: Policy) -> Server {
     let (server, verifier) = (server(), ScramVerifier::new(PASSWORD));
-    let name = "photos".to_owned();
-    server.set_apps(vec![AppRecord { name, verifier, memory: LIMIT, policy, scope: Scope::Near }]);
+    let (name, scope) = ("photos".to_owned(), Scope::Near);
+    server.set_apps(vec![AppRecord { name, verifier, memory: LIMIT, policy, scope, epoch: 0 }]);
     server
 }
 

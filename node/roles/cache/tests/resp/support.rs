@@ -70,6 +70,7 @@ pub fn add_apps(server: &Server) {
         memory: 64 << 20,
         policy: Policy::Default,
         scope: if name == "shared" { Scope::Everywhere } else { Scope::Near },
+        epoch: 0,
     };
     server.set_apps(vec![
         record("photos", PASSWORD),

@@ -300,7 +300,7 @@ fn a_half_replaced_app_stays_stopped_until_an_operator_decides() {
     world.view.soft.values_mut().for_each(|soft| soft.format = 17);
     assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Failed);
     assert_eq!(world.processes(), [0, 0]);
-    assert!(warnings(&world.machine.state)[0].contains("did not finish"));
+    assert!(warnings(&world.machine.state)[0].contains("left shop stopped"));
     world.resume();
     assert_eq!(world.processes(), [0, 0]);
     world.resume_app(Some("shop"));

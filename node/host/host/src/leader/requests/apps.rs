@@ -97,7 +97,7 @@ impl LeaderRequests {
         Ok(variables)
     }
 
-    fn open_env(&self, app: &str, sealed: &Sealed) -> Result<Environment, Failure> {
+    pub(super) fn open_env(&self, app: &str, sealed: &Sealed) -> Result<Environment, Failure> {
         let unreadable = |error: &dyn std::fmt::Display| {
             Failure::new(Code::Internal, format!("the variables of {app} cannot be read"))
                 .because(error)

@@ -4,10 +4,11 @@ use rung_api::ChangeAnswer;
 use rung_control_plane::plans::{Prepared, no_backups};
 use rung_control_plane::queries::bindings;
 use rung_control_plane::queries::passwords::orphaned_roles;
-use rung_control_plane::state::command::DatabaseCommand;
+use rung_control_plane::queries::restore::variables;
+use rung_control_plane::state::command::{DatabaseCommand, Environment};
 use rung_control_plane::state::restore::ForeignTarget;
 use rung_control_plane::state::secrets::{BACKUP_PURPOSE, env_purpose};
-use rung_control_plane::{Answer, Command};
+use rung_control_plane::{Answer, Command, State};
 use rung_proto::{Failure, OperationId, encoding};
 
 use super::{LeaderRequests, internal};
@@ -27,14 +28,19 @@ impl LeaderRequests {
     async fn restore_once(&self, request: &RestoreRequest) -> Result<ChangeAnswer, ProposeFailure> {
         self.barrier().await?;
         let state = self.control.state();
-        let (source, prepared) = self.prepare_restore(request).map_err(ProposeFailure::Refused)?;
+        let refused = ProposeFailure::Refused;
+        let (variables, note) = self.restored_variables(request, &state).map_err(refused)?;
+        let (source, mut prepared) = self.prepare_restore(request, &variables).map_err(refused)?;
+        prepared.shared_stores =
+            self.shared_by_copy(request, &variables, &state).await.map_err(refused)?;
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
         let new =
             rung_control_plane::plans::restore(&request.restore, source, prepared, &state, &view);
-        let new = new.map_err(ProposeFailure::Refused)?;
+        let mut new = new.map_err(refused)?;
+        new.result.extend(note.iter().map(|note| format!("; {note}")));
         if request.dry_run {
-            let steps = new.steps.into_iter().map(|step| step.name).collect();
+            let steps = new.steps.into_iter().map(|step| step.name).chain(note).collect();
             return Ok(ChangeAnswer::Plan { index: state.index, summary: new.summary, steps });
         }
         let start = Command::StartOperation(Box::new(new));
@@ -47,11 +53,39 @@ impl LeaderRequests {
         Ok(ChangeAnswer::Started { operation })
     }
 
+    /// The current values are those of the app that is replaced, or else those of the original.
+    fn restored_variables(
+        &self,
+        request: &RestoreRequest,
+        state: &State,
+    ) -> Result<(Environment, Option<String>), Failure> {
+        let RestoreRequest { restore, variables: saved, choice, .. } = request;
+        let is_refused = state.has_app_or_store(&restore.name) && !restore.accept_data_loss;
+        let is_decided = is_refused || restore.only_lost || request.source.is_some();
+        let Some(saved_app) = restore.app.as_ref().filter(|_| !is_decided) else {
+            return Ok((saved.0.clone(), None));
+        };
+        let deployed = |name| state.apps.get(name).filter(|app| app.current.is_some());
+        let (mut chosen, note) = match deployed(&restore.name).or(deployed(&restore.original)) {
+            Some(app) => {
+                let (_, current) = self.variables(&app.name, false)?;
+                variables::choose((saved_app, &saved.0), (app, &current), *choice)?
+            }
+            None => (saved.0.clone(), None),
+        };
+        if deployed(&restore.name).is_none() {
+            // `ctl env set` has stored these for the name's first release.
+            chosen.extend(self.variables(&restore.name, false)?.1);
+        }
+        Ok((chosen, note))
+    }
+
     fn prepare_restore(
         &self,
         request: &RestoreRequest,
+        variables: &Environment,
     ) -> Result<(Option<ForeignTarget>, Prepared), Failure> {
-        let RestoreRequest { restore, variables, source, .. } = request;
+        let RestoreRequest { restore, source, .. } = request;
         let seal = |source: &BackupSource| {
             let secrets = self.seal_backup_secrets(&source.secrets)?;
             Ok::<_, Failure>(ForeignTarget { target: source.target.clone(), secrets })
@@ -67,7 +101,6 @@ impl LeaderRequests {
         if restore.app.is_some() {
             verifiers.extend(self.new_verifiers(&restore.name, orphaned_roles)?);
         }
-        let variables = &variables.0;
         let sealed = self.key()?.seal(&env_purpose(&restore.name), &encoding::encode(variables));
         let env = Some((sealed, variables.keys().cloned().collect()));
         let logins = self.restored_logins(restore)?;
