@@ -5,7 +5,7 @@
 `upgrade` moves to the PostgreSQL in --newer, on which the later parts then run.
 """
 
-# test: slice; postgres::logins::manage manage app
+# test: slice; postgres::logins::manage manage presets app
 # test: long; postgres::logins::recover restores failover
 # test: long; postgres::logins::upgrade upgrade imports manage restores
 
@@ -26,7 +26,7 @@ CREATE ROLE migrator LOGIN; CREATE ROLE "Web Anon"; CREATE ROLE gateway LOGIN NO
 CREATE ROLE viewer; ALTER DATABASE shop OWNER TO migrator; SET ROLE migrator;
 CREATE EXTENSION citext;
 CREATE TABLE invoices AS SELECT n AS id, n % 10 AS tenant FROM generate_series(1, 100) n;
-CREATE MATERIALIZED VIEW totals AS SELECT count(*) FROM invoices;
+CREATE MATERIALIZED VIEW totals AS SELECT count(*) FROM generate_series(1, 100);
 ALTER TABLE invoices ENABLE ROW LEVEL SECURITY;
 CREATE POLICY own ON invoices TO shop USING (tenant = nullif(current_setting('app.tenant', true), '')::int);
 CREATE POLICY sample ON invoices TO "Web Anon", viewer USING (id < 4);
@@ -36,6 +36,9 @@ GRANT SELECT, INSERT ON audit TO shop WITH GRANT OPTION; GRANT USAGE ON audit_id
 CREATE TABLE forced AS SELECT generate_series(1, 5) AS n; CREATE MATERIALIZED VIEW copied AS TABLE forced;
 ALTER TABLE forced ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
 CREATE POLICY few ON forced TO migrator USING (n < 3); CREATE POLICY every ON forced TO viewer USING (true);
+CREATE TABLE scoped AS TABLE forced; CREATE MATERIALIZED VIEW per_session AS TABLE scoped;
+ALTER TABLE scoped ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+CREATE POLICY own ON scoped USING (n = current_setting('app.missing')::int);
 ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO shop;
 SET ROLE shop; GRANT SELECT ON audit TO gateway; SELECT lo_from_bytea(7, 'large'); RESET ROLE;
 CREATE VIEW samples AS SELECT id FROM invoices; ALTER VIEW samples OWNER TO viewer; GRANT SELECT ON samples TO shop;
@@ -43,6 +46,13 @@ CREATE SCHEMA api AUTHORIZATION viewer; GRANT USAGE ON SCHEMA api TO shop;
 CREATE FUNCTION api.sampled() RETURNS int8 SECURITY DEFINER LANGUAGE sql AS 'SELECT count(id) FROM public.invoices';
 ALTER FUNCTION api.sampled OWNER TO viewer
 """
+TICKETS = """
+CREATE TABLE tickets (id int) PARTITION BY RANGE (id); CREATE TABLE part PARTITION OF tickets FOR VALUES FROM (0) TO (9);
+INSERT INTO tickets SELECT generate_series(1, 4); CREATE TABLE tags AS TABLE tickets; CREATE VIEW tag_names AS TABLE tags;
+CREATE VIEW definer AS TABLE tickets; CREATE VIEW nested AS TABLE definer;
+CREATE VIEW invoker WITH (security_invoker) AS TABLE tickets; CREATE MATERIALIZED VIEW stored AS TABLE invoker
+"""
+RELATIONS = ["tickets", "part", "tags", "tag_names", "definer", "nested", "invoker", "stored"]
 # The name of each login at the source, and on Rung.
 LOGINS = {"migrator": "shop", "shop": "shop_app", "gateway": "gateway"}
 COUNT = "SELECT count(id) FROM invoices"
@@ -52,7 +62,7 @@ PROBES += ["TABLE forced", "TABLE totals", "TABLE samples", "SELECT api.sampled(
 PROBES += ["CREATE TABLE public.new ()", "CREATE TABLE api.new ()", "ALTER TABLE invoices DISABLE ROW LEVEL SECURITY"]
 PROBES += ["CREATE ROLE other", "GRANT pg_execute_server_program TO CURRENT_USER", "TABLE pg_authid"]
 PROBES += ["SELECT subconninfo FROM pg_subscription"]
-DENIED = "42501"
+DENIED, NOT_POPULATED = "42501", "55000"
 MANIFEST = """name = "{name}"
 domain = "{name}.localhost"
 [release]
@@ -61,7 +71,7 @@ command = '''psql "$DATABASE_URL" -c "CREATE TABLE IF NOT EXISTS starts (who tex
 command = '''psql "$DATABASE_URL" -c "INSERT INTO starts VALUES (user)" && exec python3 -m http.server -b $HOST $PORT'''
 [db]
 engine = "postgres"
-login = "shop_app"
+{login}
 pool = "transaction"
 pool_size = 1
 reads = "replicas"
@@ -117,10 +127,11 @@ class Site:
     def dump(self, name):
         subprocess.check_call(["pg_dump", "-Fc", "-f", self.rung.folder / name, self.source])
 
-    def deploy(self, name):
+    def deploy(self, name, login="shop_app", **expected):
         (self.rung.folder / name).mkdir(exist_ok=True)
-        (self.rung.folder / name / "rung.toml").write_text(MANIFEST.format(name=name))
-        self.ctl(f"deploy {name}")
+        manifest = MANIFEST.format(name=name, login=f'login = "{login}"' if login else "")
+        (self.rung.folder / name / "rung.toml").write_text(manifest)
+        self.ctl(f"deploy {name}", **expected)
 
     def await_replicas(self):
         wait_for("replicas", lambda: self.ctl("db show shop").count("replica yes serving") == 2)
@@ -148,14 +159,16 @@ class Site:
         self.dump("site.dump")
         self.ctl("db create shop --engine postgres")
         self.await_replicas()
-        self.ctl("db restore shop site.dump --replace", fails=True, says="--keep-roles")
         self.ctl("db login add shop reports --read-only")
         self.ctl("db login add shop gateway --no-inherit")
-        self.ctl("db restore shop site.dump --replace --keep-roles", says="bypasses their row-level security")
+        self.ctl("db restore shop site.dump --replace", says='unrecognized configuration parameter "app.missing"')
+        views = [attempt(self.url("shop"), f"TABLE {it}") for it in ("copied", "per_session")]
+        expect(views, [[(1,), (2,)], NOT_POPULATED])
         self.ctl("doctor", fails=None, says="public.invoices (own, sample)")
         self.ctl("db role grant shop --to gateway", "Web Anon")
         self.ctl("db login add shop shop_app")
         self.compare()
+        self.deploy("shop", login=None, fails=True, says="[db] login")
         self.deploy("shop")
         assert "bypasses" not in self.ctl("doctor", fails=None)
 
@@ -223,6 +236,46 @@ class Site:
         self.ctl("db backup shop --to own.dump", remote=True)
         assert "skipped" not in self.ctl("db restore shop own.dump --replace --keep-roles", remote=True)
 
+    def presets(self):
+        """On a second database, whose app runs as the owner."""
+        self.ctl("db create desk --engine postgres")
+        self.ctl("db role add desk shop_app")
+        self.deploy("desk", login=None)
+        owner = self.url("desk", database="desk")
+        execute(owner, TICKETS)
+        self.ctl("db backup desk --to before_logins.dump")
+
+        def readable(login):
+            counts = {it: attempt(self.url(login, database="desk"), f"SELECT count(*) FROM {it}") for it in RELATIONS}
+            return {name: rows[0][0] for name, rows in counts.items() if rows != DENIED}
+
+        self.ctl("db login add desk early --read-write")
+        expect(readable("early"), dict.fromkeys(RELATIONS, 4))
+        execute(owner, "ALTER TABLE tickets ENABLE ROW LEVEL SECURITY; CREATE POLICY one ON tickets USING (id = 1)")
+        self.ctl("db login add desk late --read-only")
+        safe = {"tickets": 1, "invoker": 1, "tags": 4, "tag_names": 4}
+        expect([readable("early"), readable("late")], [safe, safe])
+        execute(owner, "GRANT SELECT ON nested TO late; REVOKE ALL ON tags FROM early")
+        execute(owner, "CREATE TABLE newer PARTITION OF tickets DEFAULT; CREATE VIEW newest AS TABLE tickets")
+        expect([attempt(self.url("late", database="desk"), f"TABLE {it}") for it in ("newer", "newest")], [DENIED] * 2)
+        expect(readable("late"), safe | {"nested": 4})
+
+        self.ctl("db backup desk --to with_policy.dump")
+        execute(owner, "REVOKE ALL ON tag_names FROM late")
+        before = [readable("early"), readable("late")]
+        self.ctl("db restore desk site.dump --replace", fails=True, says="[db] login")
+        self.ctl("db restore desk with_policy.dump --replace")
+        expect([readable("early"), readable("late")], before)
+        self.ctl("db restore desk before_logins.dump --replace")
+        expect(set(readable("early")), set(before[0]))
+        self.ctl("db restore desk with_policy.dump --replace")
+
+        self.deploy("desk", login="desk")
+        self.ctl("db restore desk site.dump --replace")
+        expect(self.ctl("run desk -- sh -c", 'psql "$DATABASE_URL" -Atc "SELECT user || count(*) FROM invoices"')[-7:], "desk100")
+        assert "the app of desk" not in self.ctl("doctor", fails=None)
+        self.ctl("app rm desk --with-data")
+
     def app(self):
         old, reports = self.url("shop_app"), self.url("reports")
         self.ctl("app rotate shop")
@@ -237,15 +290,19 @@ class Site:
         (self.rung.folder / "target").mkdir()
         self.ctl("db login add shop former --read-only")
         former = self.url("former")
+        self.ctl("db role grant shop viewer --to reports")
         self.ctl("backup setup --key-out recovery.key", self.rung.folder / "target")
         self.ctl("backup now")
         moment = datetime.now(UTC).isoformat()
         self.ctl("db login rm shop former")
+        execute(self.url("shop"), "REVOKE ALL ON audit FROM reports")
+        self.ctl("db role rm shop viewer --from reports")
         self.ctl("db login add shop recent --read-only")
         recent = self.url("recent")
         self.ctl("backup now")
         self.ctl(f"backup restore shop --at {moment} --accept-data-loss")
         expect([attempt(it, "TABLE totals") for it in (former, recent)], ["refused", [(100,)]])
+        expect([attempt(self.url("reports"), it) for it in ("TABLE audit", "SET ROLE viewer")], [DENIED] * 2)
         self.ctl(f"backup restore shop --at {moment} --as trial")
         self.compare("trial")
         expect(attempt(self.url("reports"), dbname="trial"), "refused")
@@ -290,7 +347,7 @@ class Site:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="+", choices=["imports", "manage", "app", "restores", "failover", "upgrade"])
+    parser.add_argument("parts", nargs="+", choices=["imports", "manage", "presets", "app", "restores", "failover", "upgrade"])
     parser.add_argument("--newer", type=Path, default="/opt/pg17", help="the prefix of a newer PostgreSQL")
     options = parser.parse_args()
     if "upgrade" in options.parts and not options.newer.exists():

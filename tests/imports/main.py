@@ -46,7 +46,7 @@ def site(rung, source):
     writer = Writer(it.app, 20)
     assert "create the publication" in it.run(*it.start, "--dry-run", codes=(0, 3))
     it.assert_source_is_as_before()
-    print(it.run(*it.start, "--keep-roles"))
+    print(it.run(*it.start))
     reader, owner = it.reader(), it.url()
     writer.add(owner)
     for sql in CHANGES, "VACUUM FULL invoices", "REINDEX TABLE CONCURRENTLY invoices":
@@ -73,6 +73,10 @@ def site(rung, source):
     assert query(it.url("--login", "app"), "SELECT count(*) FROM invoices") == [(11,)]
     assert not query(owner, """SELECT FROM pg_roles WHERE rolname IN ('mover', 'stranger', 'rung_import')
         OR rolname = 'clerks' AND (rolcreatedb OR pg_has_role(oid, 'pg_monitor', 'MEMBER'))""")
+    app = rung.folder / "app"
+    app.mkdir()
+    (app / "rung.toml").write_text('name = "shop"\ncron.idle = { schedule = "@yearly", command = "true" }\ndb.engine = "postgres"\n')
+    assert "[db] login" in it.ctl("deploy", app, codes=(5,))
     it.refuses(["--cancel"], "the import is finished")
     wait_for("the removal of the password", lambda: not list(it.node.data.glob("pg/tmp/*/passfile")))
     query(it.admin, it.status()["undo"])

@@ -97,6 +97,9 @@ fn rename(
         return Err(usage(format!("{name} is the manifest's own name")).next("omit --as"));
     }
     table.insert("name".to_owned(), name.into());
+    if let Some(db) = section(table, "db").filter(|_| original.db_login_is_owner) {
+        db.insert("login".to_owned(), name.into());
+    }
     let mut notes = Vec::new();
     if let Some(domain) = domains.first() {
         table.insert("domain".to_owned(), domains.to_vec().into());

@@ -307,6 +307,11 @@ pub enum LeaderRequest {
         database: String,
         record: Box<rung_control_plane::state::import::ImportRecord>,
     },
+    /// Makes deploys need `[db] login`, because an import restricts these roles. Format 22.
+    RequireLogin {
+        database: String,
+        roles: String,
+    },
     /// Starts a restore. Format 10.
     Restore(Box<RestoreRequest>),
     /// Permission to start a job of a restore, by its key. Format 10.
@@ -377,6 +382,7 @@ impl LeaderRequest {
             | LeaderRequest::RecordEvent { .. }
             | LeaderRequest::BackupSecrets
             | LeaderRequest::SetImport { .. }
+            | LeaderRequest::RequireLogin { .. }
             | LeaderRequest::StageRestore { .. }
             | LeaderRequest::RestoreSource { .. }
             | LeaderRequest::CertificateKey { .. } => true,

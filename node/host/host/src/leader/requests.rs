@@ -159,6 +159,9 @@ impl LeaderRequests {
             LeaderRequest::StageRestore { database, command } => {
                 self.change_database(database, DatabaseCommand::Staging(command)).await
             }
+            LeaderRequest::RequireLogin { database, roles } => {
+                self.change_database(database, DatabaseCommand::RequireLogin { roles }).await
+            }
             LeaderRequest::SetImport { database, record } => {
                 self.change_database(database, DatabaseCommand::SetImport(record)).await
             }

@@ -18,7 +18,9 @@ mod failover;
 mod server;
 
 pub use backup::archive::{ArchiveOptions, Archived, archive};
-pub use backup::dump::{DumpRoles, Loaded, dump, found, fuzz_dump_roles, restore};
+pub use backup::dump::{
+    DumpRoles, Loaded, Origin, dump, found, fuzz_dump_roles, inspect, restore, restore_with,
+};
 pub use backup::loader::Loader;
 pub use backup::moment::{Moments, moments, replay_archive};
 pub use backup::offsite::{
@@ -51,7 +53,7 @@ pub use server::socket::ServerSocket;
 pub use server::sql::quoted;
 pub use server::statistics::{current_settings, data_bytes, top_statements};
 pub use server::when_woken::when_woken;
-pub use server::{roles, wire, words};
+pub use server::{privileges, roles, wire, words};
 
 /// The superuser of each server. No database of the cluster can have its name, which is also
 /// that of its user.

@@ -12,6 +12,7 @@ pub mod install;
 #[cfg(any(debug_assertions, feature = "simulation"))]
 pub mod mistakes;
 pub mod place;
+pub mod privileges;
 pub mod probe;
 pub mod process;
 pub mod roles;

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 
 use rung_api::{BackupDone, RestoreDone, RestoreReport};
 use rung_host::Host;
-use rung_postgres::{DumpRoles, Loaded};
+use rung_postgres::{DumpRoles, Loaded, Problem, inspect, restore_with};
 use rung_proto::{Code, Failure};
 use rung_system::durable;
 
 use crate::Replicas;
 use crate::member::Member;
+use crate::roles::{require_login, revocations};
 use crate::thread::on_own_thread;
 
 pub(crate) const BACKUPS: &str = "backups";
@@ -149,13 +150,22 @@ pub async fn restore(
                 .because(error)
         })?;
         let script = scratch_file(&replicas.host, NOT_RESTORED)?;
-        let roles = if keep_roles { DumpRoles::Keep(Vec::new()) } else { DumpRoles::Existing };
-        let result = rung_postgres::restore(&member.home, &database, backup, &script, roles).await;
-        let Loaded { skipped, mut warnings, .. } = result.map_err(|error| {
+        let (host, home) = (&replicas.host, &member.home);
+        let unchanged = |error: Problem| {
             Failure::new(Code::Precondition, NOT_RESTORED)
                 .because(error)
                 .next("the database is unchanged; correct the cause, then try again")
-        })?;
+        };
+        let origin = inspect(home, &database, &backup, &script).await.map_err(unchanged)?;
+        if !origin.is_own {
+            require_login(host, &database, &origin.restricted).await?;
+        }
+        let epilogue =
+            revocations(host, (home, &database), origin.is_own).await.map_err(unchanged)?;
+        let keep_roles = keep_roles || !origin.restricted.is_empty();
+        let roles = if keep_roles { DumpRoles::Keep(Vec::new()) } else { DumpRoles::Existing };
+        let result = restore_with(home, &database, backup, &script, roles, &epilogue).await;
+        let Loaded { skipped, mut warnings, .. } = result.map_err(unchanged)?;
         warnings.extend(crate::roles::bypass_warning(&replicas, &database).await);
         tracing::warn!(
             role = "db",

@@ -59,9 +59,22 @@ impl Destination {
                 Some(live) => replayed.is_compatible_with(live).await.map_err(local_failure)?,
                 None => true,
             };
+            let mut revocations = String::new();
+            if let Some(live) = &live {
+                // Damage may be the reason for the restore.
+                match crate::roles::revocations(&host, (live, &database), true).await {
+                    Ok(script) => revocations = script,
+                    Err(problem) => {
+                        tracing::warn!(role = "db", %problem, "logins get the backup's privileges");
+                    }
+                }
+            }
             if let Some(replacement) = replacement.filter(|_| is_compatible || takes_version) {
                 replayed.succeed(live.as_ref(), &database).await.map_err(local_failure)?;
-                replayed.add_roles(live.as_ref(), &logins).await.map_err(local_failure)?;
+                replayed
+                    .add_roles(live.as_ref(), &logins, &revocations)
+                    .await
+                    .map_err(local_failure)?;
                 let data = replayed.finish().await.map_err(local_failure)?;
                 return Ok(Prepared::Physical(data, Box::new(replacement)));
             }
@@ -71,7 +84,7 @@ impl Destination {
             };
             let files = [scratch_file(&host, NOT_RESTORED)?, scratch_file(&host, NOT_RESTORED)?];
             replayed
-                .load_into(&live, &database, files)
+                .load_into(&live, &database, files, &revocations)
                 .await
                 .map(Prepared::Loaded)
                 .map_err(unusable)

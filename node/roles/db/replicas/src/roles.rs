@@ -1,15 +1,17 @@
 //! The roles of a database as its primary has them, and the policies that its app bypasses.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_api::{DatabaseRole, Finding, Severity};
+use rung_api::{DatabaseRole, Finding, RoleAccess, Severity};
 use rung_control_plane::queries::databases::postgres::upgrade::group;
 use rung_control_plane::state::StoreKind;
-use rung_host::cluster::protocol::service;
+use rung_control_plane::state::logins::check_import;
+use rung_host::cluster::protocol::{LeaderRequest, service};
 use rung_host::{Host, finding};
-use rung_postgres::roles;
+use rung_postgres::{Home, Problem, privileges, roles};
 use rung_proto::{Code, Failure, encoding};
 use rung_transport::Lane;
 use serde::{Deserialize, Serialize};
@@ -40,10 +42,12 @@ fn unreadable(why: impl std::fmt::Display) -> Failure {
 pub(crate) async fn here(replicas: &Replicas, database: &str) -> Result<Report, Failure> {
     let home = local_replica(replicas, database)?.home;
     let state = replicas.host.control.state();
-    let login = state.apps.get(database).and_then(|it| it.current_manifest()?.db_login.as_deref());
-    let bypassed = roles::bypassed_tables(&home, database, login.unwrap_or(database))
-        .await
-        .map_err(unreadable)?;
+    let manifest = state.apps.get(database).and_then(|it| it.current_manifest());
+    let login = manifest.and_then(|it| it.db_login.as_deref()).unwrap_or(database);
+    let mut bypassed = roles::bypassed_tables(&home, database, login).await.map_err(unreadable)?;
+    if manifest.is_some_and(|it| it.db_login_is_owner) {
+        bypassed.clear();
+    }
     Ok(Report { roles: roles::list(&home).await.map_err(unreadable)?, bypassed })
 }
 
@@ -72,6 +76,38 @@ pub(crate) fn logins(host: &Host, database: &str) -> Vec<DatabaseRole> {
     let logins = state.database(database).into_iter().flat_map(|it| it.postgres.logins.clone());
     let role = DatabaseRole { login: true, ..DatabaseRole::default() };
     logins.map(|(name, it)| DatabaseRole { name, access: it.access, ..role.clone() }).collect()
+}
+
+/// Before a dump with these restricted roles is loaded, ensures that the app does not connect as
+/// the owner unless its manifest says so.
+pub(crate) async fn require_login(
+    host: &Host,
+    database: &str,
+    roles: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    if roles.is_empty() {
+        return Ok(());
+    }
+    check_import(database, &roles::summary(roles), &host.control.state())?;
+    let request =
+        LeaderRequest::RequireLogin { database: database.to_owned(), roles: roles::summary(roles) };
+    host.ask_leader(&request).await.map(drop)
+}
+
+/// The script by which logins keep their revocations through a restore. Without a preset, the
+/// app's login gets the privileges that belong to the restored schema, and so does every login in
+/// the dump of another server.
+pub(crate) async fn revocations(
+    host: &Host,
+    (home, database): (&Home, &str),
+    is_own_backup: bool,
+) -> Result<String, Problem> {
+    let state = host.control.state();
+    let app = state.apps.get(database).and_then(|it| it.current_manifest()?.db_login.as_ref());
+    let mut logins = logins(host, database);
+    logins.retain(|it| it.access != RoleAccess::Granted || is_own_backup && app != Some(&it.name));
+    let names = Vec::from_iter(logins.into_iter().map(|it| it.name));
+    privileges::revocations(home, database, &names).await
 }
 
 async fn report(replicas: &Replicas, database: &str) -> Result<Report, Failure> {

@@ -7,9 +7,10 @@ mod mentions;
 mod properties;
 mod script;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{Seek, Write};
+use std::io::{Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -32,6 +33,9 @@ use crate::{Problem, SUPERUSER};
 
 /// A primary that cannot have a word confirmed for so long is none.
 const CONFIRM: Duration = Duration::from_secs(10);
+
+/// Ends a backup, to distinguish it from the dump of another server. `pg_restore` never reads it.
+const TRAILER: &[u8] = b"\nA backup by Rung.\n";
 
 /// Empties a database. Extensions that were created on the app's behalf are not its own.
 const EMPTY: &str = "DROP OWNED BY CURRENT_USER CASCADE;
@@ -68,6 +72,15 @@ pub struct Loaded {
     pub renamed: BTreeMap<String, String>,
 }
 
+/// What a dump implies for the rights of the app.
+#[derive(Debug)]
+pub struct Origin {
+    /// Whether it is a backup by Rung.
+    pub is_own: bool,
+    /// The roles with privileges, if policies may hide rows from them that the owner sees.
+    pub restricted: BTreeSet<String>,
+}
+
 /// Where the primary of a copy's database is reached from here.
 fn primary(home: &Home, leads: bool) -> PathBuf {
     if leads { home.run() } else { home.link() }
@@ -96,17 +109,43 @@ pub(crate) fn program_as(
 ///
 /// # Errors
 /// When a program fails, or the primary turns out to be none.
-pub async fn dump(home: &Home, leads: bool, database: &str, to: File) -> Result<(), Problem> {
+pub async fn dump(home: &Home, leads: bool, database: &str, mut to: File) -> Result<(), Problem> {
     let at = primary(home, leads);
     let mut command = program(home, "pg_dump", &at)?;
-    command.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]).stdout(to);
+    command.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]);
+    let failed = |error| Problem::because("a file", error);
+    command.stdout(to.try_clone().map_err(failed)?);
     run(command).await?;
+    to.seek(SeekFrom::End(0)).and_then(|_| to.write_all(TRAILER)).map_err(failed)?;
     // Another primary may have taken over before that began, and acknowledged more.
     let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
     let settled = timeout(CONFIRM, admin.settle(0)).await;
     settled.map_err(|_| {
         Problem::new("no majority of the replicas confirms that this node is the primary")
     })?
+}
+
+/// Reads the definitions in a dump. `script` is an empty file to work with, and stays empty.
+///
+/// # Errors
+/// When the file is not a dump, or the server does not respond.
+pub async fn inspect(
+    home: &Home,
+    database: &str,
+    backup: &File,
+    script: &File,
+) -> Result<Origin, Problem> {
+    let (_, survey) = script::survey(home, database, backup, script).await?;
+    let mut end = [0; TRAILER.len()];
+    let start = backup.metadata().map_or(0, |it| it.len()).saturating_sub(end.len() as u64);
+    let has_trailer = backup.read_exact_at(&mut end, start).is_ok() && end == TRAILER;
+    // A backup without the trailer is recognized by its owner, its roles and its policies.
+    let roles = roles::list(home).await?;
+    let is_own = has_trailer
+        || survey.main_owner == database
+            && survey.roles.iter().all(|it| it == database || roles.iter().any(|r| r.name == *it))
+            && !roles::bypassed_tables(home, database, database).await?.is_empty();
+    Ok(Origin { is_own, restricted: survey.restricted })
 }
 
 /// Puts a backup in the place of what a database holds, whole or not at all. `script` is an
@@ -125,7 +164,10 @@ pub async fn restore(
 }
 
 /// Like [`restore`], and runs `epilogue` at the end of the same transaction.
-pub(crate) async fn restore_with(
+///
+/// # Errors
+/// As [`restore`].
+pub async fn restore_with(
     home: &Home,
     database: &str,
     backup: File,

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::time::Duration;
 
-use rung_api::DatabaseRole;
+use rung_api::{DatabaseRole, RoleChange};
 use rung_proto::NodeId;
 use rustix::process::Signal;
 
@@ -92,6 +92,7 @@ impl Replayed {
     }
 
     /// Adds the roles of the server in `live`, and these logins, which may be newer than the backup.
+    /// Memberships that were revoked since stay so, as do the privileges in `revocations`.
     ///
     /// # Errors
     /// When a server does not respond.
@@ -99,11 +100,22 @@ impl Replayed {
         &self,
         live: Option<&Home>,
         logins: &[DatabaseRole],
+        revocations: &str,
     ) -> Result<(), Problem> {
+        let Self { home, database, .. } = self;
         if let Some(live) = live {
-            roles::provide(&self.home, &self.database, &roles::list(live).await?).await?;
+            let current = roles::list(live).await?;
+            for old in roles::list(home).await? {
+                let Some(new) = current.iter().find(|it| it.name == old.name) else { continue };
+                let revoke = RoleChange::Revoke { from: old.name };
+                for group in old.member_of.difference(&new.member_of) {
+                    roles::change(home, database, group, &revoke).await?;
+                }
+            }
+            roles::provide(home, database, &current).await?;
         }
-        Ok(roles::provide(&self.home, &self.database, logins).await?)
+        roles::provide(home, database, logins).await?;
+        Admin::as_superuser_in(&home.run(), database).await?.ask(revocations).await.map(drop)
     }
 
     async fn rename(&mut self, database: &str) -> Result<(), Problem> {
@@ -146,7 +158,7 @@ impl Replayed {
     }
 
     /// Replaces the contents of `database` on the primary in `live` with a dump, in one
-    /// transaction. It needs two empty scratch files. Returns what was skipped.
+    /// transaction that ends with `revocations`. It needs two empty scratch files. Returns what was skipped.
     ///
     /// # Errors
     /// When PostgreSQL cannot load the dump. The database is then unchanged.
@@ -155,6 +167,7 @@ impl Replayed {
         live: &Home,
         database: &str,
         [dump, script]: [File; 2],
+        revocations: &str,
     ) -> Result<Vec<String>, Problem> {
         let failed = |error: io::Error| Problem::because("a scratch file", error);
         // Privileges and policies name the owner.
@@ -163,7 +176,7 @@ impl Replayed {
         export.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]);
         export.stdout(dump.try_clone().map_err(failed)?);
         run(export).await?;
-        let settings = self.admin.omitted_by_dumps(database).await?;
+        let settings = self.admin.omitted_by_dumps(database).await? + revocations;
         roles::provide(live, database, &self.admin.roles().await?).await?;
         self.server.end(Signal::QUIT).await;
         self.home.remove().map_err(failed)?;

@@ -7,6 +7,7 @@ use rung_api::{DatabaseRole, RoleAccess, RoleChange, RoleNameError};
 
 use crate::Problem;
 use crate::server::home::Home;
+use crate::server::privileges::preset_trigger;
 use crate::server::sql::{Admin, quoted};
 
 /// Inherits from the owner and from every role, so that it can load a dump with several owners.
@@ -96,6 +97,7 @@ pub async fn provide(home: &Home, database: &str, roles: &[DatabaseRole]) -> Res
          CREATE ROLE {SWITCH} NOINHERIT ROLE {owner}; CREATE ROLE {LOADER} LOGIN IN ROLE {owner}; \
          COMMENT ON ROLE {LOADER} IS '{LOGIN}'; END IF; END"
     ));
+    script += &preset_trigger(roles);
     let (mut count, mut memberships) = (existing.len(), String::new());
     for role in roles {
         for name in role.member_of.iter().chain([&role.name]) {
@@ -244,6 +246,7 @@ pub(crate) fn grants(role: &DatabaseRole, database: &str) -> String {
              UNION ALL SELECT CASE relkind WHEN 'S' THEN '{sequences} ON SEQUENCE ' \
                  ELSE '{tables} ON ' END || oid::regclass, relowner \
              FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'S') AND relpersistence <> 't' \
+                 AND oid NOT IN (TABLE information_schema.rung_bypasses) \
          ) objects (what, owner) JOIN pg_roles ON oid = owner WHERE NOT rolsuper"
     ));
     let future = format!("ALTER DEFAULT PRIVILEGES FOR ROLE {} GRANT", quoted(database, '"'));
@@ -258,7 +261,13 @@ pub(crate) fn execute_each(query: &str) -> String {
     block(&format!("DECLARE one text; BEGIN FOR one IN {query} LOOP EXECUTE one; END LOOP; END"))
 }
 
-fn block(body: &str) -> String {
+/// An expression for `bytes`, no part of which `psql` can take for its own command.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    let digits = Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat();
+    format!("decode('{digits}', 'hex')")
+}
+
+pub(crate) fn block(body: &str) -> String {
     format!("DO {};\n", quoted(body, '\''))
 }
 

@@ -73,7 +73,10 @@ impl Target {
         let backup = download(&self.folder, at, &scratch).await?;
         let (point_ms, files) = (backup.point_ms, [(), ()].map(|()| tempfile::tempfile().unwrap()));
         let replayed = backup.replay().await?;
-        assert_eq!(Box::pin(replayed.load_into(&lab.home(node), "copy", files)).await?, [""; 0]);
+        assert_eq!(
+            Box::pin(replayed.load_into(&lab.home(node), "copy", files, "")).await?,
+            [""; 0]
+        );
         Ok(point_ms)
     }
 }

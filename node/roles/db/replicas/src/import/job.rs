@@ -171,8 +171,13 @@ impl Job {
         self.report(None).await;
         Target::connect(home, database).await?.close_sessions().await?;
         let file = || scratch_file(host, "a scratch file cannot be created").map_err(transient);
-        let load =
-            Load { home, database, options: &record.options, files: [file()?, file()?], progress };
+        let restricted = source.restricted_roles().await?;
+        crate::roles::require_login(host, database, &restricted).await.map_err(transient)?;
+        let mut options = record.options.clone();
+        options.keep_roles |= !restricted.is_empty();
+        let revocations = &crate::roles::revocations(host, (home, database), false).await?;
+        let files = [file()?, file()?];
+        let load = Load { home, database, options: &options, revocations, files, progress };
         let loaded = Box::pin(load.run(&mut source)).await?;
         let mut warnings = loaded.warnings;
         warnings.extend(crate::roles::bypass_warning(replicas, database).await);

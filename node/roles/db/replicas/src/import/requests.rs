@@ -12,10 +12,12 @@ use rung_api::import::{
 use rung_control_plane::queries::databases::postgres::upgrade::group;
 use rung_control_plane::state::formats::not_yet;
 use rung_control_plane::state::import::ImportRecord;
+use rung_control_plane::state::logins::check_import;
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_host::cluster::protocol::service::POSTGRES;
 use rung_host::{Host, finding};
 use rung_postgres::import::{ImportError, Target, cleanup_statements};
+use rung_postgres::roles::summary;
 use rung_proto::{Code, Failure, encoding};
 use rung_transport::Lane;
 use serde::de::DeserializeOwned;
@@ -197,7 +199,11 @@ async fn plan_start(
     }
     let home = local_replica(replicas, database).ok().map(|member| member.home);
     let (service, _scratch) = service(replicas, home.as_ref(), options, password).await?;
-    let mut plan = service.connect().await?.check(options).await?;
+    let mut source = service.connect().await?;
+    let (mut plan, restricted) = (source.check(options).await?, source.restricted_roles().await?);
+    if !restricted.is_empty() {
+        check_import(database, &summary(&restricted), &replicas.host.control.state())?;
+    }
     if let Some(home) = home.filter(|_| !options.replace) {
         let is_empty = async { Target::connect(&home, database).await?.is_empty().await };
         if !is_empty.await.map_err(ImportError::Target)? {

@@ -6,7 +6,7 @@ use rung_api::DatabaseRole;
 
 use super::mentions::{Survey, Usage, mentions};
 use crate::Problem;
-use crate::server::roles::{execute_each, grants, summary};
+use crate::server::roles::{execute_each, grants, hex, summary};
 use crate::server::sql::quoted;
 
 /// What a restore does about the roles that its dump names.
@@ -39,7 +39,7 @@ impl Mapping {
         roles: Vec<DatabaseRole>,
         wanted: DumpRoles,
     ) -> Result<Self, Problem> {
-        let Survey { main_owner, roles: named } = survey;
+        let Survey { main_owner, roles: named, .. } = survey;
         let (existing, (renamed, lost)) = (roles.len(), Default::default());
         let mut this =
             Self { database: database.to_owned(), named, renamed, roles, existing, lost };
@@ -162,13 +162,10 @@ impl Mapping {
             let owner = self.name_of(&mention.role);
             if matches!(mention.usage, Usage::OwnsTable | Usage::OwnsOther) && self.has(owner) {
                 let owner = quoted(owner, '"');
-                let bytes =
-                    sql[mention.statement.start..mention.name.start].iter().chain(owner.as_bytes());
-                // Encoded, so that `psql` cannot take a part of the dump for its own command.
-                let hex = Vec::from_iter(bytes.map(|byte| format!("{byte:02x}"))).concat();
-                script += &execute_each(&format!(
-                    "SELECT convert_from(decode('{hex}', 'hex'), pg_client_encoding())"
-                ));
+                let start = &sql[mention.statement.start..mention.name.start];
+                let bytes = hex(&[start, owner.as_bytes()].concat());
+                script +=
+                    &execute_each(&format!("SELECT convert_from({bytes}, pg_client_encoding())"));
             }
         }
         script + &on_schemas("REVOKE CREATE ON SCHEMA %I FROM PUBLIC")

@@ -90,6 +90,29 @@ pub struct Survey {
     pub main_owner: String,
     /// The main owner is included only if a privilege or a policy names it.
     pub roles: BTreeSet<String>,
+    /// The roles with privileges, if policies may hide rows from them that the main owner sees.
+    pub restricted: BTreeSet<String>,
+}
+
+/// Whether row-level security is not forced on a table, or a policy applies only to some roles.
+fn policies_depend_on_role(schema: &[u8]) -> bool {
+    let (mut reader, mut enabled) = (Words::new(schema), BTreeSet::new());
+    let mut forced = BTreeSet::new();
+    while !reader.is_at_end() {
+        reader.begin();
+        let words = Vec::from_iter(top_level(&mut reader).into_iter().map(|span| &schema[span]));
+        match words[..] {
+            [b"ALTER", b"TABLE", b"ONLY", ref table @ .., b"FORCE", b"ROW", _, _] => {
+                forced.insert(table.concat());
+            }
+            [b"ALTER", b"TABLE", ref table @ .., b"ENABLE", b"ROW", _, _] => {
+                enabled.insert(table.concat());
+            }
+            [b"CREATE", b"POLICY", ..] if words.contains(&&b"TO"[..]) => return true,
+            _ => {}
+        }
+    }
+    !enabled.is_subset(&forced)
 }
 
 impl Survey {
@@ -103,7 +126,13 @@ impl Survey {
         let main = tables.into_iter().max_by_key(|(role, count)| (*count, *role == database));
         let main_owner = main.map_or(database, |(role, _)| role).to_owned();
         all.retain(|it| it.usage == Usage::Access || it.role != main_owner);
-        Self { main_owner, roles: all.into_iter().map(|it| it.role).collect() }
+        let grantees = all.iter().filter(|it| it.usage == Usage::Access).map(|it| it.role.clone());
+        let mut restricted: BTreeSet<_> =
+            grantees.filter(|it| *it != main_owner && it != "postgres").collect();
+        if !policies_depend_on_role(schema) {
+            restricted.clear();
+        }
+        Self { main_owner, restricted, roles: all.into_iter().map(|it| it.role).collect() }
     }
 }
 
@@ -128,6 +157,25 @@ mod tests {
 
     const FRAGMENTS: &str =
         "(ALTER |TABLE |OWNER |TO |GRANT |CREATE POLICY |[a\"'$();,\\\\é\n]|--|/\\*|E'){0,24}";
+
+    #[test]
+    fn roles_are_restricted_only_if_the_owner_may_see_more() {
+        let base = "ALTER TABLE s.t OWNER TO boss; GRANT ALL ON TABLE s.t TO boss, postgres;";
+        let (grant, enable) =
+            ("GRANT SELECT ON TABLE s.t TO shop;", "ALTER TABLE s.t ENABLE ROW LEVEL SECURITY;");
+        let force = |table| format!("ALTER TABLE ONLY s.{table} FORCE ROW LEVEL SECURITY;");
+        for (parts, expected) in [
+            (&[grant, enable][..], &["shop"][..]),
+            (&[grant, enable, &force("other")], &["shop"]),
+            (&[grant, enable, &force("t"), "CREATE POLICY p ON s.t TO boss;"], &["shop"]),
+            (&[grant, enable, &force("t"), "CREATE POLICY p ON s.t USING (true);"], &[]),
+            (&[grant], &[]),
+            (&[enable], &[]),
+        ] {
+            let survey = Survey::of((base.to_owned() + &parts.concat()).as_bytes(), "shop");
+            assert_eq!(Vec::from_iter(survey.restricted), expected, "{parts:?}");
+        }
+    }
 
     proptest! {
         #[test]

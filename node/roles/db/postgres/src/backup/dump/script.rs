@@ -36,17 +36,19 @@ enum Section {
     Schemas,
     Extensions,
     Objects,
-    /// After materialized views, whose refresh fails under a forced policy.
     RowSecurity,
     /// From here on, the session acts for all roles.
     Owners,
     /// Comments on extensions, which need their owner.
     Comments,
     Privileges,
+    /// The refreshes of materialized views, under the policies of their owners. A policy may need
+    /// a setting that only the app's sessions have.
+    Views,
     Settings,
 }
 
-const SECTIONS: [Section; 8] = [
+const SECTIONS: [Section; 9] = [
     Section::Schemas,
     Section::Extensions,
     Section::Objects,
@@ -54,6 +56,7 @@ const SECTIONS: [Section; 8] = [
     Section::Owners,
     Section::Comments,
     Section::Privileges,
+    Section::Views,
     Section::Settings,
 ];
 
@@ -91,6 +94,7 @@ fn classify(line: &str) -> Entry<'_> {
         None if is("ACL ") || is("DEFAULT ACL ") => Section::Privileges,
         None if is("ROW SECURITY ") || is("POLICY ") => Section::RowSecurity,
         None if is("COMMENT ") && entry.contains(" POLICY ") => Section::RowSecurity,
+        None if rest.starts_with("0 ") && is("MATERIALIZED VIEW DATA ") => Section::Views,
         None => Section::Objects,
     };
     Entry::Restore(section, id)
@@ -118,11 +122,6 @@ impl Skipped {
             self.section = SECTIONS.into_iter().find(|section| format!("{section:?}") == name);
             return true;
         }
-        if let Some((_, warning)) = line.split_once("INFO:  rung-warning ") {
-            self.warnings.truncate(MAX_NOTES);
-            self.warnings.push(warning.to_owned());
-            return true;
-        }
         if let Some(note) = note(line) {
             self.add(note.to_owned());
             return true;
@@ -136,6 +135,10 @@ impl Skipped {
         match (section, line.split_once(": ERROR:  ")) {
             (Section::Extensions, Some((_, error))) => self.add(format!("an extension: {error}")),
             (Section::Privileges, Some((_, error))) => self.add(format!("privileges: {error}")),
+            (Section::Views, Some((_, error))) => self.add(format!(
+                "the rows of a materialized view: {error}; refresh it in a session that its \
+                 policies admit, or empty it at the source with `REFRESH ... WITH NO DATA`"
+            )),
             (Section::Settings, Some((_, error))) => self.add(format!("a setting: {error}")),
             _ => {}
         }
@@ -193,6 +196,7 @@ pub async fn write(
             skipped.add(format!("the event trigger {name}: it needs a superuser"));
         }
     }
+    let has_policies = !ids(contents, |of, _| of == Section::RowSecurity).is_empty();
     for section in SECTIONS {
         if section == Section::Owners {
             writeln!(script, "SET ROLE NONE;").map_err(file_error)?;
@@ -200,6 +204,7 @@ pub async fn write(
         let ids = ids(contents, |of, line| match section {
             // Entries with data are in no catalog.
             Section::Owners => line.split(' ').nth(1) != Some("0") && mapping.may_own(line),
+            _ if of == Section::Views && !has_policies => section == Section::Objects,
             _ => of == section,
         });
         if ids.is_empty() && section != Section::Settings {
@@ -223,13 +228,16 @@ pub async fn write(
                 let sql = read(home, backup, &ids, &["--no-owner"], script).await?;
                 script.write_all(&mapping.rewrite(&sql)).map_err(file_error)?;
             }
+            Section::Views => {
+                append(home, backup, &ids, &["--no-owner", "--enable-row-security"], script)
+                    .await?;
+            }
             _ => append(home, backup, &ids, &["--no-owner"], script).await?,
         }
     }
     writeln!(script, "\\set ON_ERROR_STOP on\n\\set ON_ERROR_ROLLBACK off\n\\warn {MARKER}none")
         .map_err(file_error)?;
     writeln!(script, "{}RESET ROLE;", mapping.grants()).map_err(file_error)?;
-    script.write_all(include_bytes!("refreshed_views.sql")).map_err(file_error)?;
     let script = script.try_clone().map_err(file_error)?;
     let edit = tokio::task::spawn_blocking(move || column_options::remove_internal(&script));
     edit.await.map_err(io::Error::other).flatten().map_err(file_error)?;
@@ -357,6 +365,8 @@ mod tests {
             ("7; 0 0 COMMENT - EXTENSION citext ", Entry::Restore(Section::Comments, 7)),
             ("8; 0 0 ACL public TABLE t admin", Entry::Restore(Section::Privileges, 8)),
             ("9; 1259 9 TABLE ACL EXTENSION admin", Entry::Restore(Section::Objects, 9)),
+            ("4; 0 9 MATERIALIZED VIEW DATA public v admin", Entry::Restore(Section::Views, 4)),
+            ("4; 1259 9 MATERIALIZED VIEW DATA v admin", Entry::Restore(Section::Objects, 4)),
             ("3; 3466 9 EVENT TRIGGER - audit ddl admin", Entry::EventTrigger("audit ddl")),
         ] {
             assert_eq!(classify(line), expected, "{line}");

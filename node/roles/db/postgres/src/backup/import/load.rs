@@ -12,7 +12,7 @@ use super::check::refuse_problems;
 use super::source::{Service, Source, expand};
 use super::{ImportError, Target, literal, unsubscribe};
 use crate::Problem;
-use crate::backup::dump::{DumpRoles, Loaded, restore};
+use crate::backup::dump::{DumpRoles, Loaded, restore_with};
 use crate::server::home::Home;
 use crate::server::process::run;
 use crate::server::roles::{self, summary};
@@ -30,6 +30,8 @@ pub struct Load<'a> {
     pub home: &'a Home,
     pub database: &'a str,
     pub options: &'a ImportOptions,
+    /// See [`crate::privileges::revocations`].
+    pub revocations: &'a str,
     /// Two empty scratch files.
     pub files: [File; 2],
     pub progress: &'a watch::Sender<ImportProgress>,
@@ -111,7 +113,9 @@ impl Load<'_> {
 
     async fn restore(&self, roles: DumpRoles) -> Result<Loaded, ImportError> {
         let (mut script, mut has_begun) = (&self.files[1], false);
-        let load = Box::pin(restore(self.home, self.database, self.dump_file()?, script, roles));
+        let Self { home, database, revocations, .. } = *self;
+        let load =
+            Box::pin(restore_with(home, database, self.dump_file()?, script, roles, revocations));
         // The programs that write and read the script share its offset.
         let report = || {
             let (total, position) = (length(script), script.stream_position().ok());

@@ -1,5 +1,6 @@
 //! The source of an import: the connection to it, and every change that Rung makes there.
 
+use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -199,6 +200,22 @@ impl Source<'_> {
     ) -> Result<T, ImportError> {
         let value = self.values(query).await?.pop();
         value.ok_or_else(|| ImportError::Source(Problem::new("an empty result")))
+    }
+
+    /// As [`crate::Origin::restricted`].
+    ///
+    /// # Errors
+    /// When the source does not respond.
+    pub async fn restricted_roles(&mut self) -> Result<BTreeSet<String>, ImportError> {
+        let query = "SELECT DISTINCT rolname FROM pg_roles r JOIN pg_shdepend ON refobjid = r.oid \
+            WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+            AND deptype IN ('a', 'r') AND rolname NOT IN ('postgres', current_user) \
+            AND r.oid <> (SELECT mode() WITHIN GROUP (ORDER BY relowner) FROM pg_class \
+                WHERE relkind IN ('r', 'p') AND oid IN (:relations)) \
+            AND EXISTS (SELECT FROM pg_class c LEFT JOIN pg_policy ON polrelid = c.oid \
+                WHERE relrowsecurity AND (NOT relforcerowsecurity OR polroles <> '{0}') \
+                AND c.oid IN (:relations))";
+        Ok(self.values(query).await?.into_iter().collect())
     }
 
     /// Runs statements that the source has generated.

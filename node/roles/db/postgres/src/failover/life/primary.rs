@@ -97,6 +97,7 @@ impl Life {
                 if applied.is_none() {
                     admin.provide(&config.database).await?;
                     schema_version::install(&home.run(), &config.database).await;
+                    crate::server::privileges::install(&home, &config.database).await;
                     admin.enable_statement_statistics().await;
                     if started.loads_citus() {
                         crate::server::citus_settings::start_maintenance(&home, &config.database)
