@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use rung_proto::Prefix;
 
-use super::ChangeOptions;
+use super::{ChangeOptions, MoveOptions};
 use crate::deletion::Countdown;
 
 #[derive(Subcommand, Debug)]
@@ -111,7 +111,7 @@ pub enum AppCommand {
         /// Data center name
         dc: String,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MoveOptions,
     },
     /// Block client addresses or networks
     #[command(

@@ -168,7 +168,8 @@ pub async fn app(screen: &Screen, client: &Client, command: AppCommand) -> Resul
             return mutation::run_single_write(screen, client, change, &options, Vec::new()).await;
         }
         AppCommand::Home { app, dc, options } => {
-            return mutation::run(screen, client, Change::MoveHome { app, dc }, &options).await;
+            return mutation::run_move(screen, client, Change::MoveHome { app, dc }, &options)
+                .await;
         }
         AppCommand::Block(arguments) => return block(screen, client, arguments, true).await,
         AppCommand::Unblock(arguments) => return block(screen, client, arguments, false).await,
