@@ -252,4 +252,16 @@ fn redis_is_linearizable_while_primaries_are_killed_cut_off_and_replaced() {
     println!("{} transactions, {unknown} of unknown outcome", all.lists.len());
     assert_eq!(registers::check(&all.registers), []);
     assert_eq!(list_append::check(&all.lists, Order::RealTime), []);
+    subscriber_outlives_a_shutdown(&mut cluster);
+}
+
+fn subscriber_outlives_a_shutdown(cluster: &mut Cluster) {
+    let stopped = primary(cluster);
+    let node = NODES.into_iter().find(|node| *node != stopped).unwrap();
+    let mut connection = connect(&url(cluster, node, APP)).unwrap();
+    let mut subscriber = connection.as_pubsub();
+    subscriber.subscribe("news").unwrap();
+    assert_eq!(cluster.stop(&stopped), Some(0));
+    assert_eq!(call::<i64>(cluster, node, APP, redis::cmd("PUBLISH").arg("news").arg("later")), 1);
+    assert_eq!(subscriber.get_message().unwrap().get_payload_bytes(), b"later");
 }

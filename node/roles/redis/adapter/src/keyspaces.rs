@@ -85,8 +85,16 @@ impl Actor for Keyspaces {
     }
 
     async fn stopping(&mut self, _: &Context<Message>) {
-        for (_, actor) in std::mem::take(&mut self.members).into_values() {
-            actor.stop(STOP_TIMEOUT).await;
+        let stops = std::mem::take(&mut self.members).into_values().map(|(replica, actor)| {
+            rung_runtime::spawn(async move {
+                // A primary logs its subscribers, and begins no new term while this is held.
+                let eviction = replica.shard().evict_tenants();
+                let _eviction = tokio::time::timeout(HAND_OVER_TIMEOUT, eviction).await;
+                actor.stop(STOP_TIMEOUT).await;
+            })
+        });
+        for stop in Vec::from_iter(stops) {
+            let _ = stop.await;
         }
         self.role.port.withdraw();
         let server = self.role.server.take().await;
