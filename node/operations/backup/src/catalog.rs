@@ -52,6 +52,8 @@ pub struct CatalogStore {
     pub postgres: PostgresRecord,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_count: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_bare_url: bool,
 }
 
 impl Catalog {
@@ -69,6 +71,7 @@ impl Catalog {
                 shards: u32::try_from(store.shards.len()).unwrap_or(u32::MAX),
                 postgres: PostgresRecord { import: None, ..store.postgres.clone() },
                 replica_count: store.replica_count,
+                has_bare_url: store.has_bare_url,
             };
             (store.name.clone(), entry)
         });
@@ -80,6 +83,7 @@ impl Catalog {
                 shards: 1,
                 postgres: PostgresRecord::default(),
                 replica_count: None,
+                has_bare_url: false,
             };
             let name = volume.store_name();
             (!state.is_being_restored(&name, volume.created_ms)).then_some((name, entry))

@@ -444,7 +444,7 @@ impl Planner<'_> {
         commands
             .extend(count.map(|_| self.change(store, DatabaseCommand::SetReplicaCount { count })));
         if existing.is_none() && kind == StoreKind::Redis {
-            commands.extend(self.url(role, false));
+            commands.extend(self.url(role, store.has_bare_url));
         }
         let locale = store.postgres.locale.map(|locale| DatabaseCommand::SetLocale { locale });
         commands.extend(locale.map(|change| self.change(store, change)));

@@ -60,6 +60,9 @@ pub struct BackedUpStore {
     pub postgres: PostgresRecord,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_count: Option<u32>,
+    /// See [`crate::state::redis_urls`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_bare_url: bool,
 }
 
 /// The backup target of another cluster.

@@ -127,6 +127,7 @@ mod tests {
             folder,
             shards: 1,
             replica_count: None,
+            has_bare_url: false,
             postgres: Default::default(),
         }
     }

@@ -167,6 +167,7 @@ pub(super) fn request(
         folder: store.folder.clone(),
         postgres: store.postgres.clone(),
         replica_count: store.replica_count,
+        has_bare_url: store.has_bare_url,
     };
     let mut restore = Restore {
         original: name.to_owned(),

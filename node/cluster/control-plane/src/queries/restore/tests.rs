@@ -52,6 +52,7 @@ fn backup() -> Restore {
     let store = |kind| BackedUpStore {
         kind,
         replica_count: None,
+        has_bare_url: false,
         folder: String::new(),
         postgres: Default::default(),
     };
@@ -68,6 +69,25 @@ fn backup() -> Restore {
         points: BTreeMap::new(),
         notes: Vec::new(),
         missing: Vec::new(),
+    }
+}
+
+#[test]
+fn restored_stores_have_the_redis_urls_of_their_backup() {
+    for (redis, cache) in [(true, false), (false, true)] {
+        let mut request = backup();
+        let store = request.stores[0].clone();
+        request.stores.push(BackedUpStore { kind: StoreKind::Redis, has_bare_url: redis, ..store });
+        request.app.as_mut().unwrap().has_bare_cache_url = cache;
+        let roles = [Role::Db, Role::Queue, Role::Redis, Role::Cache];
+        let verifiers = roles.map(|role| (role, "v".to_owned())).into();
+        let prepared = Prepared { verifiers, ..Prepared::default() };
+        let mut world = World::new();
+        let new = crate::plans::restore(&request, None, prepared, &world.machine.state, &world.view);
+        world.apply(Command::StartOperation(Box::new(new.unwrap())));
+        world.settle();
+        let is_bare = |role| world.machine.state.has_bare_url("shop", role);
+        assert_eq!((is_bare(Role::Redis), is_bare(Role::Cache)), (Some(redis), Some(cache)));
     }
 }
 
