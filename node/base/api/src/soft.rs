@@ -191,6 +191,9 @@ pub struct CacheStatus {
     /// The evicted keys that had no TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evicted_without_ttl: Option<u64>,
+    /// The app has used keys of several slots in one transaction, script or command.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_one_node: bool,
 }
 
 /// What a node's load balancer has to do for an app whose instances the cluster numbers.

@@ -44,6 +44,8 @@ pub struct AppFigures {
     pub clients: usize,
     pub commands: u64,
     pub store: Figures,
+    /// See [`rung_resp::State::needs_one_node`].
+    pub needs_one_node: bool,
 }
 
 /// See the [module](self).
@@ -75,6 +77,7 @@ impl App {
             clients: keys.clients.len(),
             commands: keys.commands,
             store: keys.store.figures(),
+            needs_one_node: keys.needs_one_node,
         }
     }
 

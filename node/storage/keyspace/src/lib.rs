@@ -21,6 +21,7 @@ mod list;
 mod object;
 mod observed;
 mod policy;
+mod queues;
 mod reclaim;
 mod segments;
 mod set;

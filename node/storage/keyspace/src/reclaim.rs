@@ -97,10 +97,14 @@ impl Store {
         }
     }
 
-    /// Whether the limit is exceeded under a policy that may be unable to evict.
+    /// Whether the limit is exceeded, and eviction may be unable to change that.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.config.policy.retains_persistent_keys() && self.live_memory() > self.config.limit
+        if self.config.policy.retains_persistent_keys() {
+            self.live_memory() > self.config.limit
+        } else {
+            self.queues.are_all_keys && self.memory() > self.config.limit
+        }
     }
 
     /// The same after removing what the policy allows, which may be more than at the last write.
@@ -158,7 +162,8 @@ impl Store {
             return self.shrink_volatile();
         }
         // Each round empties a segment; what stays of it is used once less.
-        let rounds = self.segments.count() * 8 + 8;
+        let segments = self.segments.count();
+        let (rounds, mut fruitless) = (segments * 8 + 8, 0);
         for round in 0..rounds {
             if self.memory() <= self.config.limit || self.segments.count() == 0 {
                 return;
@@ -166,7 +171,12 @@ impl Store {
             if self.remove_due(DUE_AT_ONCE) || (self.is_mostly_dead() && self.compact()) {
                 continue;
             }
-            self.evict(round * 2 > rounds);
+            self.queues.are_all_keys |= fruitless > segments;
+            if self.queues.are_all_keys {
+                return;
+            }
+            let has_candidates = self.evict(round * 2 > rounds, fruitless > 0);
+            fruitless = if has_candidates { 0 } else { fruitless + 1 };
         }
     }
 
@@ -199,15 +209,19 @@ impl Store {
 
     /// Gives up some entries: those of the oldest segment that are not worth keeping, or those
     /// that are worth least, wherever they are. With `force`, the oldest segment goes as it is.
-    fn evict(&mut self, force: bool) {
+    /// Returns false if that segment had only job queues, which stay.
+    fn evict(&mut self, force: bool, prefers_young: bool) -> bool {
         let policy = self.config.policy;
         if matches!(policy, Policy::Lru | Policy::Lfu) && !force {
-            return self.evict_least(policy);
+            self.evict_least(policy);
+            return true;
         }
         let young = self.segments.len(Queue::Young);
-        let is_young = young * YOUNG > self.segments.count() || self.segments.len(Queue::Main) == 0;
+        let is_young = prefers_young && young > 0
+            || young * YOUNG > self.segments.count()
+            || self.segments.len(Queue::Main) == 0;
         let queue = if is_young { Queue::Young } else { Queue::Main };
-        let Some(number) = self.segments.oldest(queue) else { return };
+        let Some(number) = self.segments.oldest(queue) else { return true };
         let taken = self.segments.take(number);
         self.empty(taken, |header| match (policy, queue) {
             _ if force || policy != Policy::Default => Fate::Goes,
@@ -215,29 +229,34 @@ impl Store {
             (_, Queue::Young) => Fate::GoesYoung,
             _ if header.uses > 0 => Fate::Stays { uses: header.uses - 1 },
             _ => Fate::Goes,
-        });
+        })
     }
 
     /// Evicts the entries of one segment that are worth less than most of a sample. They leave
     /// holes, which [`Store::compact`] makes into room.
     fn evict_least(&mut self, policy: Policy) {
         let now = self.used_now();
-        let is_candidate = |header: &Header| policy != Policy::VolatileLru || header.expires != 0;
+        let is_candidate = |store: &Self, place: Place, header: &Header| match policy {
+            Policy::VolatileLru => header.expires != 0,
+            _ => !store.is_queue(store.segments.key(place), header, store.segments.value(place)),
+        };
         let mut worths = Vec::new();
         let mut segment = None;
         for _ in 0..SAMPLED {
             let random = self.random();
             segment = self.segments.any(random);
             let entries = segment.into_iter().flat_map(|number| self.segments.entries(number));
-            let entries = entries.filter(|(_, header)| is_candidate(header));
+            let entries = entries.filter(|(place, header)| is_candidate(self, *place, header));
             worths.extend(entries.map(|(_, header)| policy.worth(&header, now)));
         }
         let (Some(number), false) = (segment, worths.is_empty()) else { return };
         let place = worths.len() * GIVEN_UP / 100;
         let least = *worths.select_nth_unstable(place).1;
         let entries = self.segments.entries(number);
-        let is_least = |header: &Header| is_candidate(header) && policy.worth(header, now) <= least;
-        let victims: Vec<_> = entries.filter(|(_, header)| is_least(header)).collect();
+        let is_victim = |(place, header): &(Place, Header)| {
+            policy.worth(header, now) <= least && is_candidate(self, *place, header)
+        };
+        let victims: Vec<_> = entries.filter(is_victim).collect();
         let objects = self.object_bytes;
         for (place, header) in victims {
             if self.object_bytes < objects && self.memory() <= self.config.limit {
@@ -260,9 +279,10 @@ impl Store {
         self.figures.evicted_without_ttl += u64::from(header.expires == 0);
     }
 
-    /// Decides about each entry of a segment, which is given back.
-    fn empty(&mut self, taken: Taken, fate: impl Fn(&Header) -> Fate) {
-        let objects = self.object_bytes;
+    /// Decides about each entry of a segment, which is given back. Returns whether it had another
+    /// entry than job queues.
+    fn empty(&mut self, taken: Taken, fate: impl Fn(&Header) -> Fate) -> bool {
+        let (objects, mut has_candidates) = (self.object_bytes, false);
         for entry in taken.entries() {
             let tag = self.tag(entry.key);
             if entry.header.is_expired(self.now) {
@@ -273,7 +293,12 @@ impl Store {
             // Few large values can be all that a segment leads to: no more go than have to.
             let is_enough =
                 self.object_bytes < objects && self.memory() + SEGMENT <= self.config.limit;
+            let is_queue = self.is_queue(entry.key, &entry.header, entry.value);
+            has_candidates |= !is_queue;
             match if is_enough { Fate::Moves } else { fate(&entry.header) } {
+                Fate::Goes | Fate::GoesYoung if is_queue => {
+                    self.append_again(tag, &entry, Queue::Main, entry.header);
+                }
                 Fate::Moves => {
                     if !self.segments.can_move(entry.header.size(), taken.queue) {
                         self.segments.end_moving();
@@ -294,6 +319,7 @@ impl Store {
             }
         }
         self.segments.give_back(taken);
+        has_candidates
     }
 
     fn append_again(&mut self, tag: u32, entry: &Entry, queue: Queue, header: Header) {

@@ -15,6 +15,7 @@ use crate::lazy_free::lazy_free;
 use crate::object::{Kind, Object, Text};
 use crate::observed::{Change, Observed};
 use crate::policy::Policy;
+use crate::queues::Queues;
 use crate::reclaim::Ghosts;
 use crate::segments::{Place, Queue, Segments};
 
@@ -85,6 +86,7 @@ pub struct Store {
     pub(crate) object_bytes: usize,
     pub(crate) expiries: Expiries,
     pub(crate) ghosts: Ghosts,
+    pub(crate) queues: Queues,
     /// Bytes that the allocator has lost around all this.
     holes: usize,
     /// From where on segments are looked at for dead entries.
@@ -119,6 +121,7 @@ impl Store {
             object_bytes: 0,
             expiries: Expiries::new(now),
             ghosts: Ghosts::default(),
+            queues: Queues::default(),
             holes: 0,
             compacted: (Queue::Young, 0),
             expiring: [0; 16],
@@ -423,6 +426,7 @@ impl Store {
             self.expiries.change(tag, 0, expires);
             self.expiring[usize::from(key.database)] += usize::from(expires != 0);
         }
+        self.queues.are_all_keys = false;
         self.record_put(key);
         self.observed.changed(key, if found.is_some() { Change::Written } else { Change::Created });
         self.make_room();
@@ -528,6 +532,7 @@ impl Store {
         let expires = at.min(LAST_EXPIRY);
         self.change_expiry(tag, place, header, expires);
         self.segments.set_header(place, &Header { expires, ..header });
+        self.queues.are_all_keys &= expires == 0;
         self.record_expiry(key, expires);
         self.observed.changed(key, if at == 0 { Change::TtlRemoved } else { Change::TtlSet });
         true

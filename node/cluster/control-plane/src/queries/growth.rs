@@ -110,6 +110,14 @@ impl<'a> Growth<'a> {
             let next = format!("`ctl role add NODE {role}` adds one");
             return self.decisions.push(format!("{role} is pinned to chosen nodes; {next}"));
         }
+        if role == Role::Cache
+            && let Some(app) = self.app_with_undivided_cache()
+        {
+            return self.decisions.push(format!(
+                "{app} uses cache keys without a common hash tag in transactions, scripts or \
+                 commands, which need one node; `ctl scale cache {nodes}` distributes them anyway"
+            ));
+        }
         let reason = match role {
             Role::Cache => {
                 format!("it holds {} and uses {}", count(keys, "key"), cores(self.cpu()))
@@ -117,6 +125,17 @@ impl<'a> Growth<'a> {
             _ => format!("it uses {}", cores(self.cpu())),
         };
         self.targets.push(Target { part: Part::Nodes, count: nodes, reason });
+    }
+
+    /// An app that relies on having all of its keys on the only cache node of a data center.
+    fn app_with_undivided_cache(&self) -> Option<&'a str> {
+        let Self { state, view, .. } = *self;
+        let owners = state.role(Role::Cache).owners;
+        let dc = |node| state.nodes.get(node).map(|record| &record.dc);
+        let is_alone = |node| owners.keys().filter(|other| dc(*other) == dc(node)).count() == 1;
+        let alone = owners.keys().filter(|node| is_alone(*node));
+        let mut caches = alone.filter_map(|node| view.soft.get(node)).flat_map(|soft| &soft.caches);
+        caches.find(|cache| cache.needs_one_node).map(|cache| cache.app.as_str())
     }
 
     fn add_processes(&mut self, app: &'a AppRecord, process: Option<&'a str>) {

@@ -256,7 +256,13 @@ impl History {
                     self.world
                         .backups
                         .insert(folder.clone(), self.world.stored_writes(&kind.name_for(name)));
-                    BackedUpStore { kind, folder, postgres, replica_count: None, has_bare_url: false }
+                    BackedUpStore {
+                        kind,
+                        folder,
+                        postgres,
+                        replica_count: None,
+                        has_bare_url: false,
+                    }
                 },
             );
             self.backups

@@ -135,5 +135,6 @@ pub fn status(figures: &AppFigures) -> CacheStatus {
         evicted: figures.store.evicted,
         expired: figures.store.expired,
         evicted_without_ttl: Some(figures.store.evicted_without_ttl).filter(|keys| *keys > 0),
+        needs_one_node: figures.needs_one_node,
     }
 }

@@ -83,6 +83,73 @@ fn other_policies_count_the_evicted_keys_without_a_ttl() {
     assert!(server.figures()[0].store.evicted_without_ttl > 500);
 }
 
+const EVICTING: [Policy; 4] = [Policy::Default, Policy::Lru, Policy::Lfu, Policy::Fifo];
+
+#[test]
+fn job_queues_are_not_evicted_but_other_collections_are() {
+    for policy in EVICTING {
+        let server = small(policy);
+        let mut client = Client::new(&server);
+        // The consumers find their queues empty, and stop.
+        for line in ["BRPOP mail 0.001", "ZPOPMIN due", "LMOVE new active LEFT LEFT", "LPOP brief"]
+        {
+            client.ask(line);
+        }
+        client.ask("XREAD BLOCK 1 STREAMS events $");
+        client.ask("XGROUP CREATE tasks workers $ MKSTREAM");
+        for key in ["mail", "new", "active", "brief", "timeline"] {
+            client.ask(&format!("RPUSH {key} job"));
+        }
+        for line in
+            ["ZADD due 1 job", "ZADD ranking 1 ada", "XADD events * a 1", "EXPIRE brief 999"]
+        {
+            client.ask(line);
+        }
+        for round in 0..4 {
+            assert_eq!(fill(&mut client, &format!("page{round}:"), ""), 3 * LIMIT / 2000);
+        }
+        let queues = client.ask("EXISTS mail new active due events tasks");
+        assert_eq!(queues, Reply::Int(6), "{policy:?}");
+        assert_eq!(client.ask("EXISTS brief timeline ranking"), Reply::Int(0), "{policy:?}");
+    }
+}
+
+#[test]
+fn writes_are_refused_only_while_nothing_but_queues_is_left() {
+    for policy in EVICTING {
+        let server = small(policy);
+        let mut client = Client::new(&server);
+        fill(&mut client, "page", "");
+        client.ask("LPOP jobs");
+        let push = format!("RPUSH jobs {}", "x".repeat(2000));
+        let jobs = (0..1000).take_while(|_| !client.ask(&push).is_error("OOM")).count() as i64;
+        assert!((350..530).contains(&jobs), "{policy:?} {jobs}");
+        assert_eq!(
+            (client.ask("LLEN jobs"), client.ask("DBSIZE")),
+            (Reply::Int(jobs), Reply::Int(1))
+        );
+        assert!(client.ask("SET page 1").is_error("OOM"));
+        client.ask("LPOP jobs 200");
+        assert_eq!(fill(&mut client, "page", ""), 3 * LIMIT / 2000, "{policy:?}");
+        assert_eq!(client.ask("LLEN jobs"), Reply::Int(jobs - 200));
+    }
+}
+
+#[test]
+fn an_app_needs_one_node_once_it_relies_on_keys_of_several_slots() {
+    let needs_one_node = |lines: &[&str]| {
+        let server = small(Policy::Default);
+        let mut client = Client::new(&server);
+        lines.iter().for_each(|line| _ = client.ask(line));
+        server.figures()[0].needs_one_node
+    };
+    assert!(needs_one_node(&["MULTI", "DECR ada", "INCR bob", "EXEC"]));
+    assert!(needs_one_node(&["RENAME ada bob"]));
+    assert!(needs_one_node(&["EVAL return 2 ada bob"]));
+    assert!(!needs_one_node(&["MSET ada 1 bob 2", "MGET ada bob", "DEL ada bob"]));
+    assert!(!needs_one_node(&["MULTI", "INCR {a}1", "EXPIRE {a}1 9", "INCR {a}2", "EXEC"]));
+}
+
 #[test]
 fn a_key_above_the_limit_is_refused() {
     let server = small(Policy::NoEviction);

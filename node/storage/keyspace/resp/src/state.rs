@@ -9,6 +9,7 @@ mod receipts;
 pub mod scripts;
 mod signals;
 pub mod subscribers;
+mod usage;
 pub mod waiters;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -70,6 +71,9 @@ pub struct State {
     pub valid_effects: Option<usize>,
     /// The owner runs no further requests, and [`State::tend`] removes no keys.
     pub is_paused: bool,
+    /// A transaction, script or command has used keys of several slots. On several nodes, it would
+    /// fail or not be atomic.
+    pub needs_one_node: bool,
 }
 
 struct Watcher {
@@ -99,6 +103,7 @@ impl State {
             request: None,
             valid_effects: None,
             is_paused: false,
+            needs_one_node: false,
         }
     }
 
@@ -194,6 +199,7 @@ impl State {
         database: u8,
         reply: &mut Reply,
     ) -> Outcome {
+        self.note_usage(spec, args, database);
         if spec.is(table::WRITES) {
             self.check_write(spec, args, database)?;
         }

@@ -83,7 +83,8 @@ fn restored_stores_have_the_redis_urls_of_their_backup() {
         let verifiers = roles.map(|role| (role, "v".to_owned())).into();
         let prepared = Prepared { verifiers, ..Prepared::default() };
         let mut world = World::new();
-        let new = crate::plans::restore(&request, None, prepared, &world.machine.state, &world.view);
+        let new =
+            crate::plans::restore(&request, None, prepared, &world.machine.state, &world.view);
         world.apply(Command::StartOperation(Box::new(new.unwrap())));
         world.settle();
         let is_bare = |role| world.machine.state.has_bare_url("shop", role);

@@ -74,6 +74,20 @@ fn one_command_spreads_every_tier() {
 }
 
 #[test]
+fn a_cache_with_transactions_across_slots_stays_on_one_node() {
+    let mut world = site(3, 1);
+    let (app, keys) = ("shop".to_owned(), 5);
+    let cache =
+        rung_api::soft::CacheStatus { app, keys, needs_one_node: true, ..Default::default() };
+    world.nodes.values_mut().for_each(|it| it.report.caches = vec![cache.clone()]);
+    load(&mut world, &[Role::Lb, Role::Cache]);
+    let view = world.view();
+    let growth = crate::queries::growth::Growth::of(Role::Cache, world.state(), &view);
+    assert!(growth.targets.is_empty());
+    assert!(growth.decisions[0].contains("`ctl scale cache 3`"), "{:?}", growth.decisions);
+}
+
+#[test]
 fn pins_fixed_pools_and_isolated_keys_stay() {
     let mut world = site(3, 1);
     world.run(Change::Shards { database: "shop".into(), change: ShardChange::Isolate { slot: 7 } });

@@ -140,6 +140,7 @@ impl Session {
 
     /// Runs all commands, or none if the store is full.
     pub fn run_transaction(&mut self, commands: &Commands, state: &mut State, veto: Veto) {
+        state.note_slots(commands.iter().map(|(spec, args)| (*spec, args.args())));
         let is_full = state.is_out_of_memory();
         if is_full && commands.iter().any(|(spec, args)| spec.adds_data(args.args())) {
             let error =

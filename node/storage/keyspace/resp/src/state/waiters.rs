@@ -120,6 +120,7 @@ impl State {
 
     /// Lets a command wait. The number is for [`State::give_up`].
     pub fn wait(&mut self, waiter: Waiter) -> u64 {
+        self.mark_queues(waiter.spec, waiter.args.args(), waiter.database);
         self.waiters.last += 1;
         let number = self.waiters.last;
         for key in keys(&waiter) {
