@@ -174,7 +174,7 @@ pub(super) fn remove(
     if let Some(user) = state.apps.get(app).filter(|it| it.uses_volume()) {
         if outage(volume, state, view).is_none() {
             return Err(Failure::new(Code::Precondition, format!("{app} uses its volume"))
-                .next(format!("first deploy it without volumes, or run `ctl app rm {app}`")));
+                .next(format!("first run `ctl deploy --unmount DIR`, or `ctl app rm {app}`")));
         }
         // Without the files that it once adopted.
         let manifest = user.manifest().map(|it| Manifest { volume: None, ..it.clone() });
