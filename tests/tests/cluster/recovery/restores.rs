@@ -34,10 +34,16 @@ impl Site {
         let command = format!(
             "echo {version} $SECRET >index.html; exec python3 -m http.server -b $HOST $PORT"
         );
-        let manifest =
-            format!("name = 'shop'\ndomain = 'shop.test'\n[db]\n[web]\ncommand = '{command}'");
+        let manifest = format!(
+            "name = 'shop'\ndomain = 'shop.test'\n[db]\n[cache]\n[web]\ncommand = '{command}'"
+        );
         file(&self.cluster, "shop/rung.toml", &manifest);
-        self.cluster.ctl(&["deploy", self.cluster.dir().join("shop").to_str().unwrap()]).expect(0);
+        self.deploy_with(&[]).expect(0);
+    }
+
+    fn deploy_with(&self, flags: &[&str]) -> Run {
+        let folder = self.cluster.dir().join("shop");
+        self.cluster.ctl(&[&["deploy", folder.to_str().unwrap()], flags].concat())
     }
 
     fn flush(&self) {
@@ -69,9 +75,13 @@ impl Site {
 
     /// Starts n2 with `--restore`.
     fn recover(&mut self) {
+        self.recover_with(&[]);
+    }
+
+    fn recover_with(&mut self, more: &[&str]) {
         let ip = self.cluster.ip("n2").to_string();
         let flags = ["--name", "n2", "--bind", &ip, "--restore", &self.target, "--key", &self.key];
-        self.cluster.spawn("n2", &flags);
+        self.cluster.spawn("n2", &[&flags[..], more].concat());
     }
 
     /// Runs `rungd` on a node's data directory, and expects it to fail.
@@ -127,24 +137,33 @@ fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     site.restore(&["shop", "--as", "x", "--at", &soon]).expect(5).saying("its newest point");
     site.restore(&["shop", "--as", "copy", "--dry-run"]).expect(3).saying("restore the database");
     site.restore(&["shop", "--as", "copy", "--at", &before]).expect(0).saying("as of 20");
-    site.expect_page("n1", "copy.localhost", "one old");
+    site.expect_page("n1", "copy.localhost", "one new");
     site.expect_page("n1", "shop.test", "two new");
     assert_eq!([site.sum("n1", "copy"), site.sum("n1", "shop")], ["1", "3"]);
     site.cluster.ctl(&["status"]).saying("ctl backup resume copy");
 
     let (base, instances) = (site.base(), site.cluster.healthy("shop"));
     let in_place = ["shop", "--at", &before, "--accept-data-loss"];
+    let session = || site.cluster.ctl(&["cache", "get", "shop", "session"]);
+    site.cluster.ctl(&["cache", "set", "shop", "session", "2"]).expect(0);
     tamper(&base);
     assert_ne!(site.restore(&in_place).saying("tampered").code, 0);
     assert_eq!(
         (site.sum("n1", "shop"), site.cluster.healthy("shop")[0].id),
         ("3".into(), instances[0].id)
     );
+    session().expect(0);
     tamper(&base);
-    site.restore(&in_place).expect(0);
-    site.expect_page("n1", "shop.test", "one old");
+    site.restore(&in_place).expect(0).saying("values of SECRET were not restored");
+    site.expect_page("n1", "shop.test", "one new");
     assert_eq!(site.sum("n1", "shop"), "1");
+    session().saying("there is no key");
     assert!(!site.cluster.ctl(&["status"]).says("resume shop"));
+
+    site.cluster.ctl(&["env", "rm", "shop", "SECRET"]).expect(0);
+    site.restore(&in_place).expect(5).saying("only the backup of shop has SECRET");
+    site.restore(&[&in_place[..], &["--variables", "backup"]].concat()).expect(0);
+    site.expect_page("n1", "shop.test", "one old");
 
     site.sql("n1", "shop", "INSERT INTO t VALUES (4)");
     site.cluster.ctl(&["app", "rm", "shop", "--with-data"]).expect(0);
@@ -152,6 +171,83 @@ fn an_app_is_restored_as_a_copy_in_place_and_after_its_removal() {
     site.restore(&["shop"]).expect(0);
     site.expect_page("n1", "shop.test", "one old");
     assert_eq!(site.sum("n1", "shop"), "5");
+}
+
+// test: slice
+#[test]
+fn a_restored_cluster_revives_no_token_or_secret() {
+    let mut site = Site::start();
+    let ctl = |line: &str| site.cluster.ctl(&Vec::from_iter(line.split(' '))).expect(0);
+    ctl("operator create stays --role admin");
+    ctl("operator create leaves --role admin");
+    ctl("env set shop TOKEN=revoked");
+    site.flush();
+    let before = utc_now();
+    ctl("operator rm leaves");
+    ctl("env set shop SECRET=new");
+    ctl("env rm shop TOKEN");
+    site.flush();
+    site.cluster.kill("n1");
+
+    let flags = ["--restore", &site.target, "--key", &site.key, "--at", &before];
+    site.refused("n2", &flags, "only the backup of shop has TOKEN");
+    site.recover_with(&["--at", &before, "--variables", "current"]);
+    let result = restore_result(&site.cluster, "n2", 1);
+    assert!(result.contains("the restore is complete"), "{result}");
+    site.expect_page("n2", "shop.test", "one new");
+    assert!(!site.cluster.ctl_of("n2", &["env", "ls", "shop"]).saying("SECRET").says("TOKEN"));
+    assert!(!site.cluster.ctl_of("n2", &["operator", "ls"]).saying("stays").says("leaves"));
+}
+
+// test: slice
+#[test]
+fn a_copy_or_a_preview_shares_an_outside_store_only_on_request() {
+    const LEDGER: &str = "LEDGER=postgres://ledger.invalid/production";
+    let site = Site::start();
+    let preview = |name: &str, flags: &[&str]| {
+        site.deploy_with(&[&["--as", name, "--domain", &format!("{name}.test")], flags].concat())
+    };
+    // `[db]` overrides the first value.
+    let packed = "DATABASE_URL=postgres://db.invalid/x\nBROKER=amqp://broker.invalid";
+    file(&site.cluster, "shop/.env", packed);
+    site.cluster.ctl(&["env", "set", "shop", LEDGER]).expect(0);
+    site.deploy("two");
+    preview("pr", &[]).expect(5).saying("the same BROKER\n");
+    let production = file(&site.cluster, "production", &format!("BROKER=\n{LEDGER}"));
+    preview("pr", &["--env-file", &production]).expect(5).saying("the same LEDGER\n");
+    let own = file(&site.cluster, "own", "BROKER=amqp://other.invalid");
+    preview("pr", &["--env-file", &own]).expect(0);
+    preview("staging", &["--share-stores"]).expect(0);
+    file(&site.cluster, "shop/changed", "");
+    preview("staging", &[]).expect(0);
+
+    site.restore(&["shop", "--as", "copy"]).expect(0).saying("change BROKER, LEDGER with");
+    assert!(site.cluster.app("copy").web.instances.is_empty());
+    assert_eq!(site.sum("n1", "copy"), "1");
+    site.cluster.ctl(&["env", "set", "copy", "BROKER=", "LEDGER=", "SECRET=own"]).expect(0);
+    site.cluster.ctl(&["backup", "resume"]).expect(0);
+    site.cluster.ctl(&["status"]).saying("left copy stopped");
+    site.cluster.ctl(&["backup", "resume", "copy"]).expect(0);
+    site.expect_page("n1", "copy.localhost", "two own");
+    site.restore(&["shop", "--as", "twin", "--share-stores"]).expect(0);
+    site.expect_page("n1", "twin.localhost", "two old");
+}
+
+// test: ci
+#[test]
+fn data_is_not_deleted_unasked_while_its_backup_fails() {
+    let site = Site::start();
+    site.deploy_with(&["--as", "pr", "--domain", "pr.test", "--expires", "1d"]).expect(0);
+    fs::rename(&site.target, format!("{}.away", site.target)).unwrap();
+    fs::write(&site.target, "not a directory").unwrap();
+    site.sql("n1", "shop", "INSERT INTO t VALUES (2)");
+    let removal = ["app", "rm", "shop", "--with-data"];
+    site.cluster.ctl(&removal).expect(5).saying("--without-backup");
+    site.expect_page("n1", "shop.test", "one old");
+    assert_eq!(site.sum("n1", "shop"), "3");
+    site.cluster.ctl(&["app", "rm", "pr", "--with-data"]).expect(0);
+    site.cluster.ctl(&[&removal[..], &["--without-backup"]].concat()).expect(0);
+    assert!(site.cluster.status().db.is_empty());
 }
 
 // test: slice

@@ -1,0 +1,54 @@
+//! Additions to the plan of a restore that keep the restored app away from data of another time.
+
+use crate::state::State;
+use crate::state::command::{BackupCommand, Command};
+use crate::state::operation::{Effect, NewOperation, StepRecord, Work};
+use crate::state::restore::{CACHE_FORMAT, Restore, restored_app};
+
+const STEP_MS: u64 = 120_000;
+
+/// Empties the cache of an app that is replaced. Its sessions and other entries may refer to IDs
+/// that the restored data will assign again.
+pub fn empty_cache(operation: &mut NewOperation, app: &str, state: &State) {
+    if state.apps.get(app).is_none_or(|it| it.cache().is_none()) {
+        return;
+    }
+    if state.format < CACHE_FORMAT {
+        let note = format!("; run `ctl cache purge {app}`: its cache is kept during an upgrade");
+        return operation.result.push_str(&note);
+    }
+    let empty = Command::Backup(BackupCommand::EmptyCache { app: app.to_owned() });
+    // After a failure from here on, the app may be resumed with partly replaced data.
+    if let Some(at) = operation.steps.iter().position(|it| it.effect == Some(Effect::ReplacesData))
+    {
+        let work = Work::Apply(vec![empty.clone()]);
+        operation.steps.insert(at, StepRecord::new("empty the cache", work, STEP_MS));
+    }
+    // Once more, for the keys that were moving between nodes the first time.
+    add_to_start(operation, empty);
+}
+
+/// Leaves a copy stopped, because its variables `names` lead to the stores of the original.
+pub fn leave_stopped(operation: &mut NewOperation, restore: &Restore, names: &str) {
+    let Restore { name, original, .. } = restore;
+    let stop = Command::Backup(BackupCommand::StopApp { app: name.clone() });
+    let Some(at) = add_to_start(operation, stop) else { return };
+    "restore its release, without starting it".clone_into(&mut operation.steps[at].name);
+    let mut later = operation.steps.split_off(at + 1);
+    later.retain(|step| matches!(step.work, Work::RestoreComplete { .. }));
+    operation.steps.extend(later);
+    let note = format!(
+        "; it stays stopped, because it would use the stores of {original}: change {names} with \
+         `ctl env set {name}`, then run `ctl backup resume {name}`"
+    );
+    operation.result.push_str(&note);
+}
+
+/// Adds a command to the step that starts the app, and returns the position of that step.
+fn add_to_start(operation: &mut NewOperation, command: Command) -> Option<usize> {
+    let at = operation.steps.iter().position(|step| restored_app(&step.work).is_some())?;
+    if let Work::Apply(commands) = &mut operation.steps[at].work {
+        commands.push(command);
+    }
+    Some(at)
+}
