@@ -10,4 +10,5 @@ mod db_isolation;
 mod db_pooling;
 mod db_postgres;
 mod db_replica_reads;
+mod db_unlogged;
 mod db_upgrade;

@@ -1,7 +1,9 @@
 //! Server settings: what this node's servers should run with, and what they do run with.
 
 use rung_api::DatabaseSetting;
-use rung_control_plane::queries::databases::postgres::{rollout, settings};
+use rung_control_plane::queries::databases::postgres::{
+    UNLOGGED_FORMAT, may_empty_unlogged, rollout, settings,
+};
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_postgres::{ServerSettings, current_settings};
@@ -28,6 +30,8 @@ pub(crate) fn wanted(
         is_migrating: state.active_runs().any(|run| {
             run.kind == RunKind::Release && run.start.is_some() && run.app == database.name
         }),
+        moves_unlogged: state.format >= UNLOGGED_FORMAT,
+        may_empty_unlogged: may_empty_unlogged(state),
         ..ServerSettings::default()
     };
     for (name, value) in &database.postgres.settings {

@@ -11,7 +11,7 @@ use super::{LOOK, Life, goes_on, say};
 use crate::Problem;
 use crate::failover::ledger::{Ledger, Term};
 use crate::failover::protocol::{Defect, Doing, Report};
-use crate::failover::rejoin;
+use crate::failover::{rejoin, unlogged};
 use crate::server::extensions;
 use crate::server::home::Home;
 use crate::server::running::Mode;
@@ -70,6 +70,7 @@ impl Life {
         let mut voters = self.config.voters.clone();
         home.configure(me, &synchronous(&voters.borrow()))?;
         self.run(Mode::Primary).await?;
+        let is_retired = self.is_retired;
         let Self { running: Some(running), report, tuning, config, health, resigned, .. } = self
         else {
             return Err(Problem::new("its server is not running"));
@@ -96,6 +97,12 @@ impl Life {
                 }
                 if applied.is_none() {
                     admin.provide(&config.database).await?;
+                    if !is_retired {
+                        let (doing, position) =
+                            (Doing::Waits { term: number }, report.borrow().position);
+                        let wait = || say(report, goes_on(&home, doing, position));
+                        unlogged::restore(&home.run(), &config.database, wait).await;
+                    }
                     schema_version::install(&home.run(), &config.database).await;
                     crate::server::privileges::install(&home, &config.database).await;
                     admin.enable_statement_statistics().await;
