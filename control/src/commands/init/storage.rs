@@ -154,7 +154,7 @@ fn sqlite(project: &Project, config: &mut Config) {
     }
     if config.volume.is_empty() {
         config.note(
-            "The app may use SQLite, whose file is lost at every restart. Move it to a\n\
+            "The app may use SQLite, whose file stays on one node, without a backup. Move it to a\n\
              directory of its own, and list that in `[volume] dirs`.",
         );
     }
@@ -227,8 +227,8 @@ fn uploads(project: &Project, config: &mut Config) {
         project.mentions(config.language, r"file_put_contents\(|writeFile(Sync)?\(|json\.dump\(");
     if (receives || writes) && config.uploads.is_empty() && !config.bucket {
         config.note(
-            "Uploads and other files that the app writes are lost at every restart. List their\n\
-             directories in `[files] dirs`.",
+            "Uploads and other files that the app writes are private to one instance, and may be\n\
+             lost. List their directories in `[files] dirs`.",
         );
     }
 }

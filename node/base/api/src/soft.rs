@@ -87,6 +87,9 @@ pub struct InstanceStatus {
     pub page: Option<crate::page::PageReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probation: Option<crate::probation::ProbationReport>,
+    /// Whether a lone instance has a database or uploads in its own folders. Since format 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_own_files: Option<bool>,
 }
 
 impl InstanceStatus {
@@ -109,6 +112,7 @@ impl InstanceStatus {
             average_usage: None,
             page: None,
             probation: None,
+            has_own_files: None,
         }
     }
 }

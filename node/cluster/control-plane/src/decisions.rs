@@ -6,6 +6,7 @@ pub mod clock;
 pub mod databases;
 pub mod formats;
 pub mod instances;
+pub(crate) mod own_files;
 pub mod placement;
 mod projects;
 pub mod regions;

@@ -43,6 +43,7 @@ pub fn reconcile(me: NodeId, state: &State, view: &View) -> Vec<Action> {
     let mut commands = role_changes(&layout, state, view);
     commands.extend(crate::decisions::clock::correction(state, view.now_ms));
     commands.extend(crate::decisions::regions::changes(&layout, state, view));
+    commands.extend(crate::decisions::own_files::changes(state, view));
     commands.extend(instances::changes(&layout, state, view).take(MAX_COMMANDS));
     commands.extend(moves);
     commands.extend(databases::changes(state, view));

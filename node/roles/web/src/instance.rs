@@ -6,6 +6,7 @@
 mod actions;
 mod listeners;
 mod operation;
+pub(crate) mod own_files;
 mod probation;
 mod probe;
 mod resources;
@@ -60,6 +61,12 @@ enum Outcome {
     /// A worker on probation has a connection to the store of its jobs.
     Connected,
     Done,
+    /// Whether a lone instance has data files.
+    Searched(bool),
+    /// Its predecessor has written its first data since this process started.
+    MissedData,
+    /// Its processes have exited, with the result of a last search for data files.
+    Gone(Option<bool>),
     Launched(Box<Running>),
     Exited {
         how: String,
@@ -102,6 +109,9 @@ struct Instance {
     exit: Option<Operation>,
     /// Waits for the next sample of its resource usage.
     sample: Option<Operation>,
+    /// Searches for data files until it has found some.
+    search: Option<Operation>,
+    has_own_files: Option<bool>,
     resources: Resources,
     probation: Option<Probation>,
     /// Restarts in earlier lives of this actor.
@@ -145,6 +155,8 @@ pub(crate) fn actor(
             check: None,
             exit: None,
             sample: None,
+            search: None,
+            has_own_files: None,
             resources: Resources::default(),
             probation: spec
                 .worker()
@@ -199,6 +211,7 @@ impl Actor for Instance {
         self.follow_goal(cx).await;
         if self.handled_goal == Goal::Run {
             self.report();
+            self.search_for_data(cx);
             self.act(Action::Prepare, cx).await;
         }
         Ok(())
@@ -219,6 +232,7 @@ impl Actor for Instance {
                     &mut self.check,
                     &mut self.exit,
                     &mut self.sample,
+                    &mut self.search,
                 ];
                 if held.into_iter().any(|slot| slot.take_if(|it| it.id == id).is_some())
                     && let Some(event) = self.accept(outcome, cx).await
@@ -272,6 +286,21 @@ impl Instance {
                 return None;
             }
             Outcome::Done => return None,
+            Outcome::Searched(found) => {
+                self.has_own_files = self.has_own_files.max(Some(found));
+                self.search_for_data(cx);
+                self.report();
+                return None;
+            }
+            Outcome::MissedData => {
+                self.note("restarting the instance with its predecessor's data files".to_owned());
+                self.signal(Signal::KILL).await;
+                return None;
+            }
+            Outcome::Gone(found) => {
+                self.has_own_files = self.has_own_files.max(found);
+                Event::Gone
+            }
             Outcome::Launched(running) => {
                 self.health.reset();
                 self.watch_process(*running, cx);
@@ -340,10 +369,10 @@ impl Instance {
             // Before `report` opens the gate.
             if state == InstanceState::Healthy {
                 let since_ms = crate::unsaved::begin_watching().await;
-                let (private, spec) = (self.shared.private_dir(id), Arc::clone(&self.spec));
-                tokio::task::spawn_blocking(move || {
-                    crate::retained::mark(&private, &spec, since_ms)
-                });
+                let (private, path) = (self.shared.private_dir(id), self.shared.private_dir(id));
+                off_thread(move || crate::retained::mark(&path, since_ms)).await;
+                own_files::with_lineage(&self.shared, &self.spec, move |it| it.settle(&private))
+                    .await;
             }
         }
         self.report();
@@ -408,6 +437,7 @@ impl Instance {
             since_ms,
             problem: self.resources.with_warnings(problem),
             page: self.health.page(),
+            has_own_files: self.has_own_files,
             probation: self.probation.as_ref().map(|it| it.report.clone()),
             usage: self.resources.usage(),
             average_usage: self.resources.average_usage(),

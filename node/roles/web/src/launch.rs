@@ -21,18 +21,20 @@ use crate::cause::LastWords;
 use crate::directories::Receiver;
 use crate::environment::{Paths, environment};
 use crate::family::Family;
-use crate::instance::{InstanceSpec, off_thread};
+use crate::instance::{InstanceSpec, off_thread, own_files};
 use crate::logs::{self, AppLog, LogLine, Source};
 use crate::ports::PortLease;
 use crate::program::Program;
 use crate::role::Shared;
 use crate::view::{self, Means, View};
-use crate::{container, folders, packages, warnings};
+use crate::{container, folders, packages, retained, unsaved, warnings};
 
 /// An image has dozens of layers, whose threads would starve the node if all ran at once.
 const MAX_UNPACKING: usize = 2;
 /// How long the test command of a release may take.
 const TEST: Duration = Duration::from_secs(120);
+/// How long a restart waits for another instance to release the data files. It cannot be canceled.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the pipes of a process that is gone are read on. A process that
 /// left its session may hold them for ever.
 pub(crate) const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -111,6 +113,8 @@ impl Launch {
         let program = self.spec.document_root().map(|root| Builtin::Php(root.to_owned()).into());
         let program =
             self.spec.service.as_ref().map(|it| Program::Arguments(it.command.clone())).or(program);
+        self.make_folders().await?;
+        self.inherit_files().await?;
         let (family, child) = self.start(self.spec.command(), program, number).await?;
         Ok(Running { family, port, child: Some(child) })
     }
@@ -122,6 +126,7 @@ impl Launch {
     }
 
     async fn test(&self, command: &str, port: Option<u16>) -> Result<(), String> {
+        self.make_folders().await?;
         let (family, mut child) = self.start(command, None, port).await?;
         let captures = capture(&self.shared, &mut child, &self.spec, &self.log, &self.last);
         let ended = timeout(TEST, child.wait()).await;
@@ -148,9 +153,19 @@ impl Launch {
         program: Option<Program>,
         port: Option<u16>,
     ) -> Result<(Arc<Family>, Child), String> {
-        self.make_folders().await?;
         self.spawn(Process { command: command.to_owned(), program, port, ..Process::default() })
             .await
+    }
+
+    /// Records this start. A lone instance then gets the data files of the earlier ones.
+    async fn inherit_files(&self) -> Result<(), String> {
+        let Self { shared, spec, .. } = self;
+        let _ = timeout(PREDECESSOR_TIMEOUT, own_files::await_predecessor(shared, spec)).await;
+        let (private, created_ms) = (shared.private_dir(spec.id), unsaved::begin_watching().await);
+        let (path, own, layers) = (private.clone(), Arc::clone(spec), self.layer_dirs.clone());
+        off_thread(move || retained::begin(&path, &own, layers, created_ms)).await;
+        let result = own_files::with_lineage(shared, spec, move |it| it.inherit(&private)).await;
+        result.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }
 
     /// Starts a process in the folders of the last [`Launch::make_folders`].
@@ -321,7 +336,12 @@ impl Launch {
         let user = self.shared.user_of(&self.spec.app).await?;
         let private = self.shared.private_dir(self.spec.id);
         let (path, layers, means) = (private.clone(), self.layer_dirs.clone(), self.means());
-        tokio::task::spawn_blocking(move || folders::make(&path, &layers, means, user))
+        let make = move || {
+            // A start whose process could not be spawned may have inherited data.
+            retained::retire(&path);
+            folders::make(&path, &layers, means, user)
+        };
+        tokio::task::spawn_blocking(make)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))
             .map_err(|error| format!("its folder {} cannot be created: {error}", private.display()))

@@ -34,6 +34,7 @@ use crate::ports::{PortLease, Ports};
 use crate::process::{self, SessionFile};
 use crate::relay::{self, RelayCounters};
 use crate::releases::Releases;
+use crate::retained::handover::Inheritance;
 use crate::run::{self, Builder, Runs};
 use crate::users::{UserPolicy, Users};
 use crate::view::Means;
@@ -114,6 +115,8 @@ pub(crate) struct Shared {
     passed: Mutex<BTreeSet<Digest>>,
     /// Each instance writes its own entry, and the instance set adds and removes entries.
     pub status: watch::Sender<Vec<InstanceStatus>>,
+    /// Has an entry for each lone instance.
+    pub inheritances: watch::Sender<BTreeMap<InstanceId, Inheritance>>,
     /// The data path's snapshot of the instance set.
     pub gates: watch::Sender<BTreeMap<InstanceId, Arc<Gate>>>,
 }
@@ -252,6 +255,7 @@ impl WebRole {
             passed: Mutex::default(),
             status: watch::channel(Vec::new()).0,
             gates: watch::Sender::default(),
+            inheritances: watch::Sender::default(),
             config,
         };
         Ok(Self {
@@ -273,6 +277,12 @@ impl WebRole {
     /// nothing after [`WebRole::stop`] was called.
     pub fn reconcile(&self, wanted: Vec<InstanceSpec>) {
         self.desired.send_if_modified(|desired| desired.replace(wanted));
+    }
+
+    /// Names the lone instances, whose data files pass from one start to the next. Call it before
+    /// [`WebRole::reconcile`] lists them.
+    pub fn set_inheritances(&self, all: BTreeMap<InstanceId, Inheritance>) {
+        self.shared.inheritances.send_if_modified(|old| std::mem::replace(old, all) != *old);
     }
 
     /// Names the apps that exist, with the layers that are likely to be needed again. Their build

@@ -1,8 +1,12 @@
-//! Finds files that an instance has written into its own folders, which its next start lacks.
+//! Finds files that an instance has written into its own folders.
 
-use std::ffi::CStr;
+pub(crate) mod data;
+
+use std::collections::BTreeSet;
+use std::ffi::{CStr, OsStr};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
@@ -52,6 +56,19 @@ pub struct UnsavedScan {
     pub visited: usize,
     max_entries: usize,
     since_ms: u64,
+    /// What earlier starts have recognized as data. It counts as written, whatever its age.
+    known: BTreeSet<PathBuf>,
+    written: Vec<Written>,
+}
+
+/// One of [`UnsavedScan::paths`].
+#[derive(Debug)]
+struct Written {
+    /// Relative to the folders of the start.
+    path: PathBuf,
+    /// As the app sees it.
+    shown: String,
+    is_database: bool,
 }
 
 /// Returns a `since_ms` for [`scan`] that covers all later writes and no earlier ones. The kernel
@@ -78,17 +95,34 @@ pub(crate) fn scan(
     since_ms: u64,
     max_entries: usize,
 ) -> UnsavedScan {
-    let mut scan = UnsavedScan { max_entries, since_ms, ..UnsavedScan::default() };
-    scan.visit(CWD, private.join("app"), if is_image { "/" } else { "" });
-    for (folder, prefix) in OTHER_FOLDERS {
-        scan.visit(CWD, private.join(folder), prefix);
+    scan_with(private, is_image, since_ms, max_entries, BTreeSet::new())
+}
+
+/// Like [`scan`], for a start that has `known` data.
+pub(crate) fn scan_with(
+    private: &Path,
+    is_image: bool,
+    since_ms: u64,
+    max_entries: usize,
+    known: BTreeSet<PathBuf>,
+) -> UnsavedScan {
+    let mut scan = UnsavedScan { max_entries, since_ms, known, ..UnsavedScan::default() };
+    for (folder, prefix) in [("app", if is_image { "/" } else { "" })].iter().chain(&OTHER_FOLDERS)
+    {
+        scan.visit(CWD, private.join(folder), Path::new(folder), prefix);
     }
     scan
 }
 
 impl UnsavedScan {
     /// The app can replace any directory with a link at any time, so each is opened by descriptor.
-    fn visit(&mut self, parent: BorrowedFd<'_>, name: impl rustix::path::Arg, prefix: &str) {
+    fn visit(
+        &mut self,
+        parent: BorrowedFd<'_>,
+        name: impl rustix::path::Arg,
+        folder: &Path,
+        prefix: &str,
+    ) {
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let Ok(directory) = rustix::fs::openat(parent, name, flags, Mode::empty()) else { return };
         for entry in Dir::read_from(&directory).into_iter().flatten().map_while(Result::ok) {
@@ -98,6 +132,7 @@ impl UnsavedScan {
             self.visited += 1;
             let name = entry.file_name().to_string_lossy();
             let path = format!("{prefix}{}", name.replace(char::is_control, "?"));
+            let relative = folder.join(OsStr::from_bytes(entry.file_name().to_bytes()));
             if is_disposable(&name) {
                 continue;
             }
@@ -107,23 +142,31 @@ impl UnsavedScan {
                 i128::from(stat.st_mtime) * 1000 + i128::from(stat.st_mtime_nsec) / 1_000_000;
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory if prefix.matches('/').count() < MAX_DEPTH => {
-                    self.visit(directory.as_fd(), entry.file_name(), &(path + "/"));
+                    self.visit(directory.as_fd(), entry.file_name(), &relative, &(path + "/"));
                 }
                 FileType::RegularFile
-                    if stat.st_size > 0 && modified_ms >= self.since_ms.into() =>
+                    if stat.st_size > 0
+                        && (modified_ms >= self.since_ms.into()
+                            || data::is_within(&relative, &self.known)) =>
                 {
-                    let path: String = path.chars().take(MAX_PATH_CHARS).collect();
                     // A database consists of whole pages. Its latest writes may be only in its WAL.
                     let is_database = name.ends_with("-wal")
                         || stat.st_size % 512 == 0
                             && is_sqlite(directory.as_fd(), entry.file_name());
-                    self.databases.extend(is_database.then(|| path.clone()));
-                    self.paths.extend((is_database || !is_temporary(&path)).then_some(path));
+                    self.databases.extend(is_database.then(|| shorten(&path)));
+                    if is_database || !is_temporary(&path) {
+                        self.paths.push(shorten(&path));
+                        self.written.push(Written { path: relative, shown: path, is_database });
+                    }
                 }
                 _ => {}
             }
         }
     }
+}
+
+fn shorten(path: &str) -> String {
+    path.chars().take(MAX_PATH_CHARS).collect()
 }
 
 fn is_sqlite(directory: BorrowedFd<'_>, name: &CStr) -> bool {

@@ -229,7 +229,11 @@ fn files_outside_a_volume_stop_a_checked_deploy_and_are_adopted_before_the_relea
     write_file(&folder, "data/shipped", "");
     let deploy = |cluster: &Cluster, rest: &str, flags: &[&str]| {
         let head = "name='diary'\ndomain='diary.test'\nweb.command='exec python3 app.py'";
-        write_file(&folder, "rung.toml", &format!("{head}\nrelease.check=true\n{rest}"));
+        write_file(
+            &folder,
+            "rung.toml",
+            &format!("{head}\npersist_files=false\nrelease.check=true\n{rest}"),
+        );
         cluster.ctl(&[&["deploy", folder.to_str().unwrap()], flags].concat())
     };
     deploy(&cluster, "", &[]).expect(0);

@@ -2,6 +2,7 @@
 
 mod health_checks;
 mod languages;
+mod own_files;
 mod php;
 mod releases;
 mod rotation;

@@ -53,6 +53,10 @@ pub struct UnsavedFiles {
     pub has_data: bool,
     /// A few paths in the directories that a deploy is about to add to the volume.
     pub adoptable: Vec<String>,
+    /// A few of the paths that the next start of a lone instance gets, and `count` excludes. Since
+    /// format 22.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<String>,
     /// Set once the instance has stopped: when its files are deleted.
     pub expires_ms: Option<u64>,
 }

@@ -1,5 +1,6 @@
 //! Describes the rest of its app to a starting instance, and requests pages on any node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,10 +10,12 @@ use rung_api::page::{FORMAT, PageResult};
 use rung_control_plane::State;
 use rung_control_plane::decisions::instances::is_judged;
 use rung_control_plane::decisions::rollout::page::{self, Consequence};
+use rung_control_plane::queries::own_files;
 use rung_control_plane::state::InstanceRecord;
 use rung_host::cluster::protocol::service;
 use rung_proto::{Failure, InstanceId, NodeId, encoding};
 use rung_transport::{IncomingCall, Lane};
+use rung_web::retained::handover::{Inheritance, OnConflict};
 use rung_web::{Predecessors, StartContext};
 
 use crate::WebRole;
@@ -53,6 +56,23 @@ fn context(role: Arc<WebRole>, id: InstanceId, was_healthy: bool) -> Option<Star
             }
         }),
     })
+}
+
+/// Whose data files each lone instance on a node gets.
+pub fn inheritances(state: &State, node: NodeId) -> BTreeMap<InstanceId, Inheritance> {
+    let here = state.instances.values().filter(|record| record.node == node);
+    BTreeMap::from_iter(here.filter_map(|record| {
+        let (app, process) = (state.apps.get(&record.app)?, record.process.as_deref());
+        let since = own_files::oldest_owner(app, process, node, state)?;
+        // A rollback can lead to a higher number too.
+        let on_conflict = match state.running_deploy_accepts_loss(&app.name) {
+            Some(true) if app.current < Some(record.release) => OnConflict::UseRelease,
+            Some(false) if app.current < Some(record.release) => OnConflict::Fail,
+            _ => OnConflict::KeepData,
+        };
+        let has_successor = state.processes_of(&app.name, process).any(|it| it.id > record.id);
+        Some((record.id, Inheritance { since, on_conflict, has_successor }))
+    }))
 }
 
 fn healthy_peers<'a>(

@@ -68,6 +68,9 @@ impl Actor for Reconciler {
         if !self.filters.update(&self.role, &state, &specs).await {
             self.retry.set(RETRY_DELAY);
         }
+        self.role
+            .web
+            .set_inheritances(crate::predecessors::inheritances(&state, self.role.host.id));
         self.role.web.reconcile(specs.into_iter().map(crate::projects::specialize).collect());
         // Only now: the leader counts a drained instance as gone if the node has applied the
         // drain and does not list the instance.

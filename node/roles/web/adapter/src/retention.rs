@@ -1,12 +1,13 @@
 //! The actor that publishes this node's unsaved files, and expires and evicts the retained ones.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rung_api::soft::UnsavedFiles;
 use rung_control_plane::State;
+use rung_control_plane::queries::own_files;
 use rung_host::Host;
 use rung_host::cluster::protocol::LeaderRequest;
 use rung_host::machine::clock::now_ms;
@@ -40,8 +41,12 @@ struct Retention {
 struct Inventory {
     running: Vec<UnsavedFiles>,
     next_scan: Option<Instant>,
-    /// By name, with their sizes. They never change, so each is scanned once.
+    /// By name, with their sizes. Each is scanned again only after a successor has taken its data.
     stopped: BTreeMap<String, (UnsavedFiles, u64)>,
+    /// Those whose data a successor may still take.
+    inheritable: BTreeSet<String>,
+    /// Those that have nothing left to delete for a full disk.
+    shrunk: BTreeSet<String>,
 }
 
 pub fn spec(host: Arc<Host>) -> ChildSpec {
@@ -68,8 +73,9 @@ impl Actor for Retention {
         self.inventory = inventory;
         for files in evicted {
             let (node, app) = (self.host.name().to_owned(), files.app().to_owned());
-            let message =
-                format!("{node} deleted web/retained/{} early to free space", files.name());
+            let (name, is_evicted) = (files.name(), files.is_evicted());
+            let rest = if is_evicted { "" } else { ", except for its data" };
+            let message = format!("{node} deleted web/retained/{name} early to free space{rest}");
             let event =
                 LeaderRequest::RecordEvent { kind: "files-evicted".into(), message, node, app };
             if self.host.control.state().format < UnsavedFiles::FORMAT
@@ -77,7 +83,9 @@ impl Actor for Retention {
             {
                 break;
             }
-            tokio::task::spawn_blocking(move || files.remove()).await?;
+            if is_evicted {
+                tokio::task::spawn_blocking(move || files.remove()).await?;
+            }
         }
         self.timer.set_tick(POLL_INTERVAL);
         Ok(())
@@ -92,31 +100,55 @@ impl Inventory {
         // The state that the node cached before its start may lack an app.
         let is_fresh =
             state.nodes.get(&host.id).is_some_and(|it| it.incarnation == host.incarnation);
+        let is_awaited = |it: &InstanceFiles| {
+            let app = state.apps.get(it.app());
+            let oldest =
+                app.and_then(|app| own_files::oldest_owner(app, it.process(), host.id, &state));
+            it.is_inheritable() && (!is_fresh || oldest.is_some_and(|id| id <= it.instance()))
+        };
         let is_over = |it: &mut InstanceFiles| {
-            it.expires_ms <= Some(now_ms()) && !is_being_adopted(it, &state)
+            it.expires_ms <= Some(now_ms()) && !is_being_adopted(it, &state) && !is_awaited(it)
                 || !state.apps.contains_key(it.app())
         };
         if is_fresh {
             stopped.extract_if(.., is_over).for_each(|it| it.remove());
         }
-        let evicted = Vec::from_iter(stopped.extract_if(.., |it| it.is_evicted()));
-        self.stopped.retain(|name, _| stopped.iter().any(|it| it.name() == name));
+        let mut evicted = Vec::from_iter(stopped.extract_if(.., |it| it.is_evicted()));
+        let inheritable = stopped.iter().filter(|it| it.is_inheritable());
+        let inheritable = BTreeSet::from_iter(inheritable.map(|it| it.name().to_owned()));
+        self.stopped.retain(|name, _| {
+            stopped.iter().any(|it| it.name() == name)
+                && inheritable.contains(name) == self.inheritable.contains(name)
+        });
+        self.inheritable = inheritable;
+        self.shrunk.retain(|name| self.stopped.contains_key(name));
         for it in &stopped {
             self.stopped.entry(it.name().to_owned()).or_insert_with(|| {
                 self.next_scan = None;
-                (report(host.name(), it, it.scan(FULL_SCAN), &[]), it.size())
+                (report(host.name(), it, it.scan(FULL_SCAN), &[], &state), it.size())
             });
         }
         stopped.retain(|it| !is_being_adopted(it, &state));
         let size = |it: &InstanceFiles| self.stopped[it.name()].1;
         stopped.sort_by_key(|it| Reverse((size(it), it.expires_ms)));
-        let mut counts = BTreeMap::<&str, usize>::new();
-        for it in &stopped {
+        let mut counts = BTreeMap::<String, usize>::new();
+        for it in stopped {
             // The smallest are surplus, so that a crash loop cannot displace the real data.
-            let count = *counts.entry(it.app()).and_modify(|count| *count += 1).or_insert(1);
+            let count = counts.entry(it.app().to_owned()).or_default();
+            *count += 1;
             let is_full = || retained::space(&base).is_ok_and(|(free, reserve)| free < reserve);
-            if count > MAX_RETAINED_PER_APP || size(it) >= MIN_EVICTED_BYTES && is_full() {
+            if *count > MAX_RETAINED_PER_APP && !is_awaited(&it) {
                 it.evict();
+            } else if size(&it) >= MIN_EVICTED_BYTES
+                && is_full()
+                && self.shrunk.insert(it.name().to_owned())
+            {
+                let before = it.size();
+                it.shrink(is_awaited(&it));
+                // The next pass reports a complete eviction.
+                if !it.is_evicted() && it.size() < before {
+                    evicted.push(it);
+                }
             }
         }
         self.publish(host, &state);
@@ -129,9 +161,9 @@ impl Inventory {
             let reports = retained::running(&host.data.join("web")).into_iter().map(|it| {
                 let scan = it.scan(MAX_ENTRIES);
                 interval += INTERVAL_PER_ENTRY * scan.visited as u32;
-                report(host.name(), &it, scan, &[])
+                report(host.name(), &it, scan, &[], state)
             });
-            self.running = reports.filter(|it| it.count > 0).collect();
+            self.running = reports.filter(|it| it.count > 0 || !it.inherited.is_empty()).collect();
             self.next_scan = Some(Instant::now() + interval.min(MAX_INTERVAL));
         }
         let stopped = self.stopped.values().filter(|_| state.format >= UnsavedFiles::FORMAT);

@@ -11,6 +11,7 @@ use rung_api::soft::UnsavedFiles;
 use rung_api::{Finding, Severity};
 use rung_bundle::manifest::PlannedMount;
 use rung_bundle::manifest::project::{Declared, STAGING, volume_key};
+use rung_control_plane::queries::own_files;
 use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::service;
@@ -32,6 +33,7 @@ pub fn report(
     files: &InstanceFiles,
     scan: UnsavedScan,
     mounts: &[(PlannedMount, bool)],
+    state: &State,
 ) -> UnsavedFiles {
     let service = UnsavedFiles::service_of(files.name());
     let covers = |mount: &PlannedMount, path: &str| {
@@ -39,7 +41,11 @@ pub fn report(
     };
     let is_adoptable =
         |path: &String| mounts.iter().any(|(it, adopts)| *adopts && covers(it, path));
-    let (adoptable, rest): (BTreeSet<_>, _) = scan.paths.into_iter().partition(is_adoptable);
+    let app = state.apps.get(files.app()).filter(|_| files.expires_ms.is_none());
+    let is_lone = app.is_some_and(|app| own_files::is_lone(app, files.process(), state));
+    let inherited = if is_lone { scan.data_paths() } else { BTreeSet::new() };
+    let (adoptable, mut rest): (BTreeSet<_>, _) = scan.paths.into_iter().partition(is_adoptable);
+    rest.retain(|path| !inherited.contains(path) || mounts.iter().any(|(it, _)| covers(it, path)));
     let has_data = rest.iter().any(|path| match service {
         None => is_data(path) || scan.databases.contains(path),
         // A project cannot turn the check off, so a name that suggests an upload is not enough.
@@ -57,6 +63,7 @@ pub fn report(
         has_data,
         examples: choose_examples(rest),
         adoptable: choose_examples(adoptable),
+        inherited: choose_examples(inherited),
         expires_ms: files.expires_ms,
     }
 }
@@ -97,7 +104,7 @@ async fn scan(host: &Host, app: String, dirs: Vec<PlannedMount>) -> Vec<UnsavedF
         let mut all = retained::running(&base);
         all.extend(if dirs.iter().any(|it| it.1) { retained::stopped(&base) } else { Vec::new() });
         let reports = all.iter().filter(|it| it.app() == app);
-        let reports = reports.map(|it| report(&node, it, it.scan(FULL_SCAN), &dirs));
+        let reports = reports.map(|it| report(&node, it, it.scan(FULL_SCAN), &dirs, &state));
         Vec::from_iter(reports.filter(|it| it.count > 0 || !it.adoptable.is_empty()))
     };
     tokio::task::spawn_blocking(work).await.unwrap_or_default()
@@ -175,7 +182,14 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
         let message = format!("{node} retains web/retained/{name} until {until}: {examples}");
         Some(finding(Severity::Ok, "retained-files", message, "").of_app(&it.app).on_node(node))
     });
-    warnings(state, reports).into_iter().chain(retained).collect()
+    let unreplicated = reports.clone().filter(|it| !it.inherited.is_empty()).filter_map(|it| {
+        let ((node, _), examples) = (it.id.split_once('/')?, it.inherited.join(", "));
+        let message =
+            format!("{} has data that exists only on {node}, without a backup: {examples}", it.app);
+        let found = finding(Severity::Warning, "local-data", message, &advice(&it.inherited));
+        Some(found.of_app(&it.app).on_node(node))
+    });
+    warnings(state, reports).into_iter().chain(unreplicated).chain(retained).collect()
 }
 
 /// One warning for each app whose running instances have written files.
@@ -184,7 +198,7 @@ pub fn warnings<'a>(
     reports: impl Iterator<Item = &'a UnsavedFiles>,
 ) -> Vec<Finding> {
     let mut apps: BTreeMap<&str, (u64, BTreeSet<String>)> = BTreeMap::new();
-    for report in reports.filter(|it| it.expires_ms.is_none()) {
+    for report in reports.filter(|it| it.expires_ms.is_none() && it.count > 0) {
         let (count, examples) = apps.entry(&report.app).or_default();
         *count += report.count;
         examples.extend(report.examples.iter().cloned());

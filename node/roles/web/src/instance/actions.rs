@@ -14,7 +14,7 @@ use tokio::sync::RwLock;
 
 use super::operation::Operation;
 use super::probe::{self, Check};
-use super::{Instance, InstanceMessage, Outcome, off_thread};
+use super::{Instance, InstanceMessage, Outcome, off_thread, own_files};
 use crate::launch::{self, LAST_WORDS, Launch, Running, capture};
 use crate::lifecycle::{Action, Event};
 use crate::view::Means;
@@ -61,12 +61,24 @@ impl Instance {
 
     fn prepare(&self, cx: &Context<InstanceMessage>) -> Operation {
         let (shared, spec) = (Arc::clone(&self.shared), Arc::clone(&self.spec));
-        let release = async move { launch::prepare(&shared, &spec).await };
+        let release = async move {
+            let dirs = launch::prepare(&shared, &spec).await?;
+            own_files::await_predecessor(&shared, &spec).await;
+            Ok(dirs)
+        };
         let outcome = release.map(|release| match release {
             Ok(dirs) => Outcome::Prepared(dirs),
             Err(problem) => Outcome::Event(Event::Prepared(Err(problem))),
         });
         Operation::start(cx, outcome)
+    }
+
+    pub(super) fn search_for_data(&mut self, cx: &Context<InstanceMessage>) {
+        let (shared, spec) = (Arc::clone(&self.shared), Arc::clone(&self.spec));
+        let known = self.has_own_files;
+        let search =
+            async move { Outcome::Searched(own_files::watch(&shared, &spec, known).await) };
+        self.search = (known != Some(true)).then(|| Operation::start(cx, search));
     }
 
     fn launch(&self, cx: &Context<InstanceMessage>) -> Option<Operation> {
@@ -111,11 +123,15 @@ impl Instance {
             copied_layers: (self.shared.means != Means::Overlay).then(|| self.layer_dirs.clone()),
         };
         let mut health = self.health;
+        let (shared, spec) = (Arc::clone(&self.shared), Arc::clone(&self.spec));
         let barrier = self.spec.volume.map(|_| self.shared.volumes.of(&self.spec.app));
         Some(Operation::start(cx, async move {
             // A process that a backup has frozen would fail the check.
             let _thawed = OptionFuture::from(barrier.map(RwLock::read_owned)).await;
             let result = check.run(&mut health).await;
+            if result.is_ok() && !is_serving && own_files::has_missed_data(&shared, &spec).await {
+                return Outcome::MissedData;
+            }
             Outcome::Checked(result, health)
         }))
     }
@@ -135,7 +151,7 @@ impl Instance {
     pub(super) fn await_remaining_processes(&mut self, cx: &Context<InstanceMessage>) {
         let family = self.running.as_ref().map(|running| Arc::clone(&running.family));
         let captures = std::mem::take(&mut self.captures);
-        let (shared, id) = (Arc::clone(&self.shared), self.spec.id);
+        let (shared, spec) = (Arc::clone(&self.shared), Arc::clone(&self.spec));
         let gone = async move {
             if let Some(family) = family {
                 family.gone().await;
@@ -143,8 +159,8 @@ impl Instance {
             // The last lines are part of the reported problem. A process that escaped may keep
             // a pipe open forever.
             let _ = tokio::time::timeout(LAST_WORDS, join_all(captures)).await;
-            shared.tidy(id).await;
-            Outcome::Event(Event::Gone)
+            shared.tidy(spec.id).await;
+            Outcome::Gone(own_files::has_data(&shared, &spec).await)
         };
         self.exit = Some(Operation::start(cx, gone));
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rung_test_support::skipped;
 use rung_tests::cluster::SOON;
-use rung_tests::{Cluster, Run, clients, http, run, until};
+use rung_tests::{Cluster, Run, clients, eventually, http, run, until};
 
 use super::{SERVE, app, shell, shop};
 
@@ -95,10 +95,13 @@ fn every_node_warns_about_files_that_were_just_written() {
     });
     for node in ["n1", "n2"] {
         let planned = cluster.ctl_of(node, &["env", "set", "shop", "A=1", "--dry-run"]);
-        planned.saying("var/db/shop.sqlite3, a, b").saying("[volume] dirs = [\"var/db\"]");
+        assert!(!planned.saying(": a, b, c").says("shop.sqlite3"), "the database is not discarded");
     }
+    eventually("the doctor names the database", SOON, || {
+        cluster.ctl(&["doctor"]).says("[volume] dirs = [\"var/db\"]")
+    });
     fs::write(format!("{folder}/new"), "").unwrap();
-    cluster.ctl(&["deploy", &folder]).expect(0).saying("warning: shop has written 4 files");
+    cluster.ctl(&["deploy", &folder]).expect(0).saying("warning: shop has written 3 files");
     assert_clean(cluster.ctl(&["env", "set", "shop", "A=1"]));
 }
 
