@@ -26,8 +26,7 @@ pub(crate) fn changes(state: &State, view: &View) -> Vec<Command> {
 }
 
 fn report(instance: &InstanceRecord, view: &View) -> Option<bool> {
-    view.instance(instance.node, instance.id)
-        .filter(|_| view.is_up(instance.node))?.has_own_files
+    view.instance(instance.node, instance.id).filter(|_| view.is_up(instance.node))?.has_own_files
 }
 
 fn next(app: &AppRecord, process: Option<&str>, state: &State, view: &View) -> Option<OwnFiles> {

@@ -162,7 +162,10 @@ impl<'a> Growth<'a> {
         let bytes = averages.iter().map(|it| it.memory_bytes).fold(1, u64::max);
         let fitting = hosts().map(|it| it.memory_total).sum::<u64>() / 2 / bytes;
         let count = count.min(fitting.min(MAX_INSTANCES.into()) as u32);
-        if count <= want || process.is_none() && app.mounts_volume(None) || app.own_files(process).is_some() {
+        if count <= want
+            || process.is_none() && app.mounts_volume(None)
+            || app.own_files(process).is_some()
+        {
             return;
         }
         let name = format!("{}/{}", app.name, process.unwrap_or("web"));
