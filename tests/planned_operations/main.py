@@ -9,6 +9,7 @@ refused before it starts. `RUNG_TEST_SEED` chooses the order and the nodes.
 # test: slice, slow; control::planned_operations
 
 import collections
+import contextlib
 import hashlib
 import json
 import os
@@ -62,8 +63,9 @@ class PlannedOperations(unittest.TestCase):
         self.wait_for_progress()
 
     def record_steps(self):
-        while True:
-            self.steps.append(int(self.reports.recv(32)))
+        with contextlib.suppress(OSError):  # The test has closed the socket.
+            while True:
+                self.steps.append(int(self.reports.recv(32)))
 
     def new_release(self, app):
         folder = self.rung.folder / app
