@@ -1,5 +1,7 @@
 //! The plan of a restore: verify what replaces data, restore the stores, then start the app.
 
+mod safeguards;
+
 use std::collections::BTreeSet;
 
 use rung_api::Purge;
@@ -63,6 +65,10 @@ pub fn restore(
     if state.format >= restore::PARTIAL_FORMAT {
         let work = Work::RestoreComplete { missing: request.missing.clone() };
         operation.steps.push(StepRecord::new("check that nothing is missing", work, STEP_MS));
+    }
+    safeguards::empty_cache(&mut operation, &request.name, state);
+    if let Some(names) = &planner.prepared.shared_stores {
+        safeguards::leave_stopped(&mut operation, request, names);
     }
     operation.result.extend(request.notes.iter().map(|note| format!("; {note}")));
     if operation.format() > state.format {
@@ -144,7 +150,7 @@ impl Planner<'_> {
         let is_replacing = state.has_app_or_store(name);
         if is_replacing && !accept_data_loss {
             return Err(Failure::new(Code::DataLoss, format!("{name} exists"))
-                .because("a restore replaces its data, variables and current release")
+                .because("a restore replaces its data and current release")
                 .next("add --accept-data-loss, or restore under an unused name with --as NAME"));
         }
         if self.request.app.is_none() && self.existing().is_some_and(|it| !it.releases.is_empty()) {

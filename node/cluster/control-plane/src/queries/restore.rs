@@ -3,7 +3,6 @@
 //! A node starts a `RestoreJob` when it is the job's executor and no other node reports it. It
 //! reports the outcome in its soft state, so a job runs again elsewhere if its node dies.
 
-pub mod safeguards;
 pub mod variables;
 
 use rung_api::soft::RestoreStatus;

@@ -4,7 +4,7 @@ use rung_api::ChangeAnswer;
 use rung_control_plane::plans::{Prepared, no_backups};
 use rung_control_plane::queries::bindings;
 use rung_control_plane::queries::passwords::orphaned_roles;
-use rung_control_plane::queries::restore::{safeguards, variables};
+use rung_control_plane::queries::restore::variables;
 use rung_control_plane::state::command::{DatabaseCommand, Environment};
 use rung_control_plane::state::restore::ForeignTarget;
 use rung_control_plane::state::secrets::{BACKUP_PURPOSE, env_purpose};
@@ -30,17 +30,14 @@ impl LeaderRequests {
         let state = self.control.state();
         let refused = ProposeFailure::Refused;
         let (variables, note) = self.restored_variables(request, &state).map_err(refused)?;
-        let (source, prepared) = self.prepare_restore(request, &variables).map_err(refused)?;
-        let shared = self.shared_by_copy(request, &variables, &state).await.map_err(refused)?;
+        let (source, mut prepared) = self.prepare_restore(request, &variables).map_err(refused)?;
+        prepared.shared_stores =
+            self.shared_by_copy(request, &variables, &state).await.map_err(refused)?;
         let leadership = self.control.leadership();
         let view = observe::view(&state, &self.membership.view(), &self.soft, &leadership);
         let new =
             rung_control_plane::plans::restore(&request.restore, source, prepared, &state, &view);
         let mut new = new.map_err(refused)?;
-        safeguards::empty_cache(&mut new, &request.restore.name, &state);
-        if let Some(names) = shared {
-            safeguards::leave_stopped(&mut new, &request.restore, &names);
-        }
         new.result.extend(note.iter().map(|note| format!("; {note}")));
         if request.dry_run {
             let steps = new.steps.into_iter().map(|step| step.name).chain(note).collect();

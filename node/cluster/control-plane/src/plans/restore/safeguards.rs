@@ -1,15 +1,14 @@
 //! Additions to the plan of a restore that keep the restored app away from data of another time.
 
+use crate::plans::STEP_MS;
 use crate::state::State;
 use crate::state::command::{BackupCommand, Command};
 use crate::state::operation::{Effect, NewOperation, StepRecord, Work};
 use crate::state::restore::{CACHE_FORMAT, Restore, restored_app};
 
-const STEP_MS: u64 = 120_000;
-
 /// Empties the cache of an app that is replaced. Its sessions and other entries may refer to IDs
 /// that the restored data will assign again.
-pub fn empty_cache(operation: &mut NewOperation, app: &str, state: &State) {
+pub(super) fn empty_cache(operation: &mut NewOperation, app: &str, state: &State) {
     if state.apps.get(app).is_none_or(|it| it.cache().is_none()) {
         return;
     }
@@ -29,7 +28,7 @@ pub fn empty_cache(operation: &mut NewOperation, app: &str, state: &State) {
 }
 
 /// Leaves a copy stopped, because its variables `names` lead to the stores of the original.
-pub fn leave_stopped(operation: &mut NewOperation, restore: &Restore, names: &str) {
+pub(super) fn leave_stopped(operation: &mut NewOperation, restore: &Restore, names: &str) {
     let Restore { name, original, .. } = restore;
     let stop = Command::Backup(BackupCommand::StopApp { app: name.clone() });
     let Some(at) = add_to_start(operation, stop) else { return };
