@@ -10,7 +10,7 @@ use rung_tests::cluster::SOON;
 use rung_tests::{Cluster, eventually, run};
 
 const HOST: &str = "cdn.site.test";
-const WEB: &str = "[web]\ncommand = 'exec /usr/bin/python3 app.py'\ncompress = true\n";
+const WEB: &str = "[web]\ncommand = 'exec /usr/bin/python3 app.py'\ncompress = true\n[cdn]\n";
 /// Responds to every path with a cacheable page.
 const APP: &str = r#"
 import http.server, os, socketserver
