@@ -8,6 +8,9 @@ use crate::file_set::FileSet;
 use crate::names::{below, decode};
 use crate::site::{Availability, Mount, Release, Site};
 
+/// The name of a file, and a release that serves it.
+type Retained<'a, R> = (String, &'a Mount<R>);
+
 /// The files of one release that a purged path names.
 enum Named {
     /// The files that can be the response for one URL.
@@ -22,7 +25,7 @@ impl<R: Release> Site<R> {
     ///
     /// # Errors
     /// The releases to load first.
-    pub fn retained(&self, target: &str) -> Result<Vec<(String, &Mount<R>)>, Vec<&Arc<R>>> {
+    pub fn retained(&self, target: &str) -> Result<Vec<Retained<'_, R>>, Vec<&Arc<R>>> {
         let others = self.recent.iter().chain(&self.older);
         let named = Vec::from_iter(others.filter_map(|it| Some((it, self.named(it, target)?))));
         let Some(current) = self.current.as_ref().filter(|_| !named.is_empty()) else {
