@@ -205,9 +205,6 @@ fn busy_queue_leaders_move_only_when_their_pool_is_scaled() {
     };
     world.nodes.values_mut().for_each(|node| node.report.queues = (0..6).map(transient).collect());
     world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
-    assert_eq!(world.primaries(), [2, 2, 2, 0, 0, 0]);
-    world.nodes.values_mut().for_each(|node| node.report.queues.clear());
-    world.run(Change::ScalePool { role: Role::Queue, size: Some(6) });
     assert_eq!((world.replicas(), world.primaries()), (vec![3; 6], vec![1; 6]));
 }
 

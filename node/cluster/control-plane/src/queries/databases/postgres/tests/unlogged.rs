@@ -1,6 +1,6 @@
 //! Planned moves of a primary whose unlogged tables cannot move with it.
 
-use rung_api::soft::ImmovableTables;
+use rung_api::soft::{ImmovableTables, LogPlace};
 use rung_api::{Consent, DataGuard};
 
 use super::*;
@@ -10,6 +10,9 @@ use crate::queries::upgrade::successor;
 fn only_a_move_of_that_primary_needs_consent_and_an_upgrade_leaves_it_in_place() {
     let (mut machine, mut view) = with_replicas();
     machine.state.format = UNLOGGED_FORMAT;
+    for soft in view.soft.values_mut() {
+        soft.databases[0].last = Some(LogPlace { term: 1, index: 1 });
+    }
     let group = machine.state.databases["shop"].shards[&0].group;
     let drain = |node: &str| Change::Drain { node: node.to_owned() };
     let promote = |data_loss| Change::Promote {
