@@ -54,8 +54,9 @@ pub(crate) fn immovable_tables(group: GroupId, view: &View) -> Option<&Immovable
 
 /// Whether a running operation has the operator's consent to empty unlogged tables.
 pub fn may_empty_unlogged(state: &State) -> bool {
-    let mut running = state.operations.values().filter(|it| !it.state.is_finished());
-    running.any(|it| {
+    let running = state.operations.values().filter(|it| !it.state.is_finished());
+    // The consent of a deploy covers only its app's files.
+    running.filter(|it| it.kind != "deploy").any(|it| {
         it.has_effect(Effect::MayEmptyUnloggedTables) || it.has_effect(Effect::AcceptsDataLoss)
     })
 }
