@@ -60,6 +60,8 @@ class PlannedOperations(unittest.TestCase):
         for writer in self.writers.values():
             writer.start()
             self.addCleanup(writer.finished.set)
+        doctor = [self.rung.folder / "ctl", "--data", self.rung.nodes[0].data, "doctor"]
+        wait_for("the first scan", lambda: b"diary.db" in subprocess.run(doctor, check=False, capture_output=True).stdout)
         self.wait_for_progress()
 
     def record_steps(self):
