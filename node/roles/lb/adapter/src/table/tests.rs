@@ -34,32 +34,12 @@ fn state() -> State {
     let manifest = rung_bundle::parse_manifest(manifest).unwrap();
     let release = ReleaseRecord::new(Digest([1; 32]), 1, manifest, 1);
     let app = AppRecord {
-        history: Default::default(),
-        home: None,
-        relocation: Default::default(),
-        keeps_local_defaults: false,
-        password_change: None,
-        expires_ms: None,
         name: "photos".to_owned(),
         releases: BTreeMap::from([(1, release)]),
         current: Some(1),
-        targets: BTreeMap::new(),
         web: 2,
-        web_scale: None,
-        traffic: Default::default(),
-        workers: BTreeMap::new(),
-        env_version: 0,
-        env_names: BTreeMap::new(),
-        verifiers: Default::default(),
-        removing: false,
         last_release: 1,
-        staged_env: None,
-        cron: Default::default(),
-        maintenance: false,
-        blocked: Default::default(),
-        page: None,
-        paused: false,
-        restoring: false,
+        ..AppRecord::default()
     };
     let nodes = [record(1, "east"), record(2, "east"), record(3, "west")];
     let mut state = State { index: 7, ..State::default() };
