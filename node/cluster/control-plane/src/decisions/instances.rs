@@ -179,8 +179,9 @@ fn changes_of(group: &Group, layout: &Layout, state: &State, view: &View) -> Vec
         return commands;
     }
     if group.is_exclusive && (is_stopping || !surplus.is_empty()) {
-        // They stay while no node could take their replacements, unless they hold a volume.
-        let may_stop = unplaced == 0 || app.mounts_volume(process);
+        // They stay while no node could take their replacements, unless they hold a volume or failed.
+        let may_stop =
+            unplaced == 0 || app.mounts_volume(process) || surplus.iter().all(|it| it.failed);
         commands.extend(surplus.iter().filter(|_| may_stop).map(Seen::stop));
         return commands;
     }

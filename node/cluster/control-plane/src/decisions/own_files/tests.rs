@@ -1,6 +1,6 @@
 use rung_api::soft::{InstanceState, InstanceStatus};
 use rung_api::{Change, DataGuard, NodeState};
-use rung_proto::{Code, NodeId, Role};
+use rung_proto::{Code, InstanceId, NodeId, Role};
 
 use super::*;
 use crate::apply::Machine;
@@ -18,6 +18,7 @@ struct Site {
     /// The nodes whose instances report data.
     with_data: Vec<u64>,
     had_overlap: bool,
+    failed: Option<InstanceId>,
 }
 
 impl Site {
@@ -26,7 +27,8 @@ impl Site {
         machine.done(put_release("shop", 1, instances));
         machine.done(Command::SetCurrent { app: "shop".to_owned(), release: 1 });
         let view = view(&machine.state);
-        let mut site = Self { machine, view, with_data: with_data.to_vec(), had_overlap: false };
+        let with_data = with_data.to_vec();
+        let mut site = Self { machine, view, with_data, had_overlap: false, failed: None };
         assert_eq!(site.settle()[0], 1);
         site
     }
@@ -37,8 +39,11 @@ impl Site {
             let state = &self.machine.state;
             for (node, soft) in &mut self.view.soft {
                 let status = |it: &InstanceRecord| {
-                    let state =
-                        if it.drain { InstanceState::Stopped } else { InstanceState::Healthy };
+                    let state = match it.drain {
+                        true => InstanceState::Stopped,
+                        false if self.failed == Some(it.id) => InstanceState::Failed,
+                        false => InstanceState::Healthy,
+                    };
                     let has_own_files = Some(self.with_data.contains(&node.0));
                     InstanceStatus {
                         has_own_files,
@@ -146,4 +151,14 @@ fn an_instance_waits_for_a_reboot_but_not_for_a_failed_node() {
         site.view.members.insert(NodeId(1), Liveness { state: NodeState::Alive, since_ms });
         assert_eq!(site.settle(), [home]);
     }
+}
+
+#[test]
+fn a_failed_instance_is_retried_beside_its_data() {
+    let mut site = Site::new(1, &[1]);
+    let instance = |site: &Site| site.machine.state.instances.keys().next().copied();
+    site.failed = instance(&site);
+    site.view.now_ms += 3_600_000;
+    assert_eq!(site.settle(), [1]);
+    assert_ne!(instance(&site), site.failed);
 }
