@@ -326,7 +326,8 @@ impl Attempt<'_> {
             volume.directories.clone_from(&declared.directories);
             self.put(Update::Volume(name.to_owned(), Some(Box::new(volume))));
         }
-        processes::follow(&mut app, &manifest, self.machine.state.format);
+        let is_rollback = Some(release) < app.current;
+        processes::follow(&mut app, &manifest, is_rollback, self.machine.state.format);
         runs::follow_cron_jobs(&mut app, &manifest, self.proposal.at_ms);
         app.current = Some(release);
         app.expires_ms = app.expires_ms.filter(|_| manifest.ttl_ms.is_some());

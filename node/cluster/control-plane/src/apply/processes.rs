@@ -45,8 +45,9 @@ pub(super) fn begin_rollout(app: &mut AppRecord, release: u32, format: u32) {
 }
 
 /// Takes over what the manifest of the new current release says otherwise than the one
-/// before it did.
-pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, format: u32) {
+/// before it did. A rollback gives a process with data files no further instances.
+pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, is_rollback: bool, format: u32) {
+    let stays_lone = |app: &AppRecord, process: Option<&str>| is_rollback && app.own_files(process).is_some();
     app.workers.retain(|name, _| manifest.workers.contains_key(name));
     let before = app.current.and_then(|current| app.releases.get(&current));
     let before = before.map(|release| release.manifest.clone());
@@ -54,11 +55,13 @@ pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, format: u32) {
     let exceeds_volume = manifest.volume.is_some()
         && manifest.project.is_none()
         && (app.web > 1 || app.web_scale.is_some());
-    if !manifest.has_web() || exceeds_volume || before.as_ref().is_some_and(has_changed) {
+    let is_changed = before.as_ref().is_some_and(has_changed) && !stays_lone(app, None);
+    if !manifest.has_web() || exceeds_volume || is_changed {
         (app.web, app.web_scale) = (manifest.web.instances.min, web_scale(manifest, format));
     }
     for (name, worker) in &manifest.workers {
         let old = before.as_ref().and_then(|before| before.workers.get(name));
+        let old = old.filter(|_| !stays_lone(app, Some(name.as_str())));
         let said = |worker: &Worker| (worker.instances, worker.target_wait_ms);
         if !app.workers.contains_key(name) || old.is_some_and(|old| said(old) != said(worker)) {
             app.workers.insert(name.clone(), wanted(worker));

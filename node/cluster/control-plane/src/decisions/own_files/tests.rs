@@ -162,3 +162,17 @@ fn a_failed_instance_is_retried_beside_its_data() {
     assert_eq!(site.settle(), [1]);
     assert_ne!(instance(&site), site.failed);
 }
+
+#[test]
+fn a_rollback_to_several_instances_leaves_one_with_data_alone() {
+    for (with_data, count) in [(&[1, 2][..], 1), (&[], 2)] {
+        let mut site = Site::new(2, &[]);
+        site.machine.done(put_release("shop", 2, 1));
+        site.machine.done(Command::SetCurrent { app: "shop".to_owned(), release: 2 });
+        site.settle();
+        site.with_data = with_data.to_vec();
+        site.settle();
+        site.machine.done(Command::SetCurrent { app: "shop".to_owned(), release: 1 });
+        assert_eq!(site.settle().len(), count);
+    }
+}
