@@ -373,6 +373,9 @@ impl Instance {
                 off_thread(move || crate::retained::mark(&path, since_ms)).await;
                 own_files::with_lineage(&self.shared, &self.spec, move |it| it.settle(&private))
                     .await;
+                // A volume may have adopted all of the predecessor's data.
+                self.has_own_files = None;
+                self.search_for_data(cx);
             }
         }
         self.report();

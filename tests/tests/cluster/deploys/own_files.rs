@@ -9,8 +9,8 @@ use rung_tests::cluster::SOON;
 use rung_tests::images::write_file;
 use rung_tests::{Cluster, eventually, http, run, until};
 
-/// Responds with its numbers of orders and of uploads. `/add` adds one of each, and `/browse`
-/// writes a browser's profile.
+/// Responds with its numbers of orders and of uploads. `/add` adds one of each, `/upload` only an
+/// upload, and `/browse` writes a browser's profile.
 const APP: &str = r#"
 import glob, http.server, os, sqlite3, uuid
 
@@ -21,6 +21,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/add":
             db.execute("INSERT INTO orders VALUES (1)")
+        if self.path in ("/add", "/upload"):
             open(f"uploads/{uuid.uuid4()}.txt", "w").write("receipt")
         elif self.path == "/browse":
             os.makedirs(os.path.expanduser("~/.config"), exist_ok=True)
@@ -170,4 +171,19 @@ fn other_apps_start_with_fresh_folders_and_are_drained() {
     assert_eq!(get(&cluster, "shop", "/add"), "1 1");
     cluster.ctl(&["node", "drain", "n1", "--accept-data-loss"]).expect(0);
     assert_eq!(get(&cluster, "shop", "/"), "0 0");
+}
+
+// test: slice
+#[test]
+fn an_instance_is_drained_once_a_volume_has_all_of_its_data() {
+    let cluster = Cluster::builder().nodes(2).start();
+    cluster.ctl(&["deploy", &folder(&cluster, "album", "")]).expect(0);
+    assert_eq!(get(&cluster, "album", "/upload"), "0 1");
+    let home = node_of(&cluster, "album");
+    let plan = || cluster.ctl(&["node", "drain", &home, "--dry-run"]).code;
+    eventually("the drain is refused", SOON, || plan() == 5);
+    cluster.ctl(&["deploy", &folder(&cluster, "album", "volume.dirs = ['uploads']")]).expect(0);
+    eventually("the drain is accepted", SOON, || plan() == 3);
+    cluster.ctl(&["node", "drain", &home]).expect(0);
+    assert_eq!(get(&cluster, "album", "/"), "0 1");
 }
