@@ -271,8 +271,8 @@ impl Template {
         let lost: Vec<_> = config.volumes.iter().filter(|path| !self.stores(path)).collect();
         if !lost.is_empty() {
             warnings.push(format!(
-                "the image declares the volumes {lost:?}; files written there are lost when the \
-                 process exits, unless `dirs` in [volume] or [files] lists them"
+                "the image declares the volumes {lost:?}; files written there have no backup \
+                 and can be lost, unless `dirs` in [volume] or [files] lists them"
             ));
         }
         warnings

@@ -187,3 +187,26 @@ fn an_instance_is_drained_once_a_volume_has_all_of_its_data() {
     cluster.ctl(&["node", "drain", &home]).expect(0);
     assert_eq!(get(&cluster, "album", "/"), "0 1");
 }
+
+// test: slice
+#[test]
+fn a_worker_with_data_is_rolled_back_and_not_renamed() {
+    const WORKER: &str = "import itertools, sqlite3, time
+db = sqlite3.connect('jobs.db', isolation_level=None)
+db.execute('CREATE TABLE IF NOT EXISTS jobs (n)')
+for n in itertools.count():
+    db.execute('INSERT INTO jobs VALUES (?)', [n])
+    time.sleep(0.5)";
+    let cluster = Cluster::builder().nodes(1).start();
+    let deploy = |name: &str, command: &str| {
+        let folder = cluster.dir().join("bot");
+        let manifest = format!("name = 'bot'\nworker.{name}.command = '{command}'");
+        write_file(&folder, "rung.toml", &manifest);
+        write_file(&folder, "bot.py", WORKER);
+        cluster.ctl(&["deploy", folder.to_str().unwrap()])
+    };
+    deploy("chat", "exec python3 bot.py").expect(0);
+    eventually("the doctor warns", SOON, || cluster.ctl(&["doctor"]).says("exists only on"));
+    deploy("talk", "exec python3 bot.py").expect(5).saying("bot/chat");
+    assert_ne!(deploy("chat", "sleep 2; echo no mailer; exit 1").saying("no mailer").code, 0);
+}

@@ -60,7 +60,8 @@ fn evicts(command: &Command, process: Option<&str>, from: NodeId) -> bool {
     }
 }
 
-/// Whether a command gives a process further instances, or a volume on another node than `home`.
+/// Whether a command removes a worker, or gives a process further instances, or a volume on another
+/// node than `home`.
 fn separates(command: &Command, of: &AppRecord, process: Option<&str>, home: NodeId) -> bool {
     let max = |manifest: &rung_bundle::Manifest| match process {
         None => manifest.web.instances.max,
@@ -73,9 +74,9 @@ fn separates(command: &Command, of: &AppRecord, process: Option<&str>, home: Nod
         }
         Command::PutRelease { app, manifest, .. } => {
             // An unchanged count does not override `ctl scale`.
-            *app == of.name
-                && manifest.persists_files()
-                && max(manifest) > of.manifest().map_or(1, max).max(1)
+            let grows = max(manifest) > of.manifest().map_or(1, max).max(1);
+            let is_removed = process.is_some_and(|name| !manifest.workers.contains_key(name));
+            *app == of.name && manifest.persists_files() && (grows || is_removed)
         }
         Command::Volume { app, change: VolumeCommand::Begin { node, phase } } => {
             *app == of.name && *phase == VolumePhase::Create && *node != home

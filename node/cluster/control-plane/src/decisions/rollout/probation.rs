@@ -150,7 +150,7 @@ impl<'a> Trial<'a> {
     /// Whether the old workers must keep running.
     pub fn retains_old(&self, group: &Group, state: &State, view: &View) -> bool {
         self.is_open
-            && !group.is_singleton
+            && !group.stops_first()
             && self.can_fall_back(group, state)
             && group.instances.iter().any(|it| !it.drain && !is_on_target(it, group.app, state))
             && !matches!(self.verdict(group, state, view), Some(Verdict::Pass))
@@ -168,9 +168,11 @@ impl<'a> Trial<'a> {
     fn can_fall_back(&self, group: &Group, state: &State) -> bool {
         let is_old = |it: &&InstanceRecord| !it.drain && !self.is_new(it, group.app, state);
         let current = group.app.current_manifest();
-        let can_restart_old =
-            group.is_singleton && current.is_some_and(|it| it.workers.contains_key(self.worker));
-        !group.is_exclusive
+        let has_data = group.app.own_files(group.process).is_some()
+            && current.is_some_and(|it| it.strategy(group.process).is_rolling());
+        let can_restart_old = (group.is_singleton || has_data)
+            && current.is_some_and(|it| it.workers.contains_key(self.worker));
+        (!group.is_exclusive || has_data)
             && !self.operation.compensation.is_empty()
             && group.app.want(group.process) > 0
             && (can_restart_old || group.instances.iter().any(is_old))
