@@ -166,12 +166,22 @@ fn is_deployed(app: &AppRecord, new: &ReleaseRecord, state: &State, view: &View)
         new.manifest.ttl_ms.is_none()
             && old.digest == new.digest
             && old.manifest.project == new.manifest.project
+            && new_defaults(&old.manifest) == new_defaults(&new.manifest)
             && old.manifest.volume_dirs().iter().all(|it| new.manifest.is_on_volume(it))
             && platforms.iter().all(|it| !old.layers(it).is_empty())
     };
     app.releases.get(&current).is_some_and(is_same)
         && !super::volumes::is_missing(&new.manifest, state)
         && app.targets.values().all(|target| *target == current)
+}
+
+/// The settings that one bundle yields differently from format 22 on.
+fn new_defaults(manifest: &Manifest) -> (Option<bool>, usize, usize) {
+    (
+        manifest.local_bucket().and_then(|it| it.honor_private_acl),
+        manifest.workers.values().filter(|it| it.has_strategy_key).count(),
+        manifest.cron.values().filter(|it| it.has_timeout_key).count(),
+    )
 }
 
 fn apply(name: impl Into<String>, commands: Vec<Command>) -> StepRecord {

@@ -64,3 +64,25 @@ fn a_raise_keeps_the_scaling_that_an_operator_has_set() {
         }
     }
 }
+
+#[test]
+fn an_unchanged_bundle_is_deployed_once_more_to_honor_private_acls() {
+    let mut world = World::launch_in(FORMAT - 1, 0, &["east"]);
+    let with_bucket = || {
+        let (change, mut prepared) = deploy("notes", 1, 1);
+        let text = "name = 'notes'\ndomain = 'notes.test'\nweb.command = 'x'\n[files]";
+        prepared.release.as_mut().unwrap().manifest = rung_bundle::parse_manifest(text).unwrap();
+        prepared.verifiers.insert(Role::Files, "verifier".to_owned());
+        (change, prepared)
+    };
+    for (format, honors) in [(FORMAT - 1, None), (FORMAT, Some(true))] {
+        world.node(NodeId(1)).format = format;
+        world.commit(Command::SetFormat { format }, None).unwrap();
+        let (change, prepared) = with_bucket();
+        world.begin(&change, prepared).unwrap();
+        world.settle();
+        assert_eq!(world.state().apps["notes"].bucket().unwrap().honor_private_acl, honors);
+        let (change, prepared) = with_bucket();
+        assert!(world.plan(&change, prepared).unwrap().is_none());
+    }
+}
