@@ -259,6 +259,10 @@ class Site:
         execute(owner, "CREATE TABLE newer PARTITION OF tickets DEFAULT; CREATE VIEW newest AS TABLE tickets")
         expect([attempt(self.url("late", database="desk"), f"TABLE {it}") for it in ("newer", "newest")], [DENIED] * 2)
         expect(readable("late"), safe | {"nested": 4})
+        execute(owner, "ALTER VIEW newest SET (security_invoker); GRANT SELECT ON newest TO late")
+        expect(attempt(self.url("late", database="desk"), "SELECT count(*) FROM newest"), [(1,)])
+        execute(owner, "CREATE OR REPLACE VIEW newest AS TABLE tickets")
+        expect(attempt(self.url("late", database="desk"), "TABLE newest"), DENIED)
 
         self.ctl("db backup desk --to with_policy.dump")
         execute(owner, "REVOKE ALL ON tag_names FROM late")

@@ -6,7 +6,7 @@ use rung_proto::{Code, Failure, Role};
 use super::STEP_MS;
 use crate::state::command::Command;
 use crate::state::operation::{NewOperation, StepRecord, Work};
-use crate::state::store_variables::{Binding, STORES, Store, inherited};
+use crate::state::store_variables::{Binding, DATABASE, STORES, Store, inherited};
 use crate::state::{AppRecord, ReleaseRecord, State};
 
 /// Refuses a deploy that replaces the store of a running app, and adds warnings about the rest.
@@ -28,6 +28,12 @@ pub(super) fn check(
     });
     let env = env.as_ref().unwrap_or(&app.env_names);
     let current = app.current.and_then(|number| app.releases.get(&number));
+    if let Change::SetEnv { unset, .. } = change
+        && unset.iter().any(|it| DATABASE.variables.contains(&it.as_str()))
+    {
+        let names = Vec::from_iter(env.keys().cloned());
+        super::database_roles::check_deploy(manifest, Some(&names), state)?;
+    }
     let is_deploy = matches!(change, Change::Deploy { .. } | Change::DeployWithEnv { .. });
     let is_replaced = |store: &Store| {
         let uses_own = |old: &ReleaseRecord| {

@@ -49,11 +49,10 @@ BEGIN
         RAISE WARNING '% bypasses row-level security, so it is not granted to %', relation, logins
         USING HINT = 'GRANT it if they may see all of its rows.';
     END LOOP;
-    IF FOUND THEN
-        DELETE FROM information_schema.rung_known_bypasses WHERE ctid IN (
-            SELECT ctid FROM information_schema.rung_known_bypasses k
-            WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = k.oid) FOR UPDATE SKIP LOCKED);
-    END IF;
+    -- A relation that was made safe is checked again.
+    DELETE FROM information_schema.rung_known_bypasses WHERE ctid IN (
+        SELECT ctid FROM information_schema.rung_known_bypasses
+        WHERE oid NOT IN (TABLE information_schema.rung_bypasses) FOR UPDATE SKIP LOCKED);
 END $$;
 
 CREATE EVENT TRIGGER rung_withhold ON ddl_command_end WHEN TAG IN ('CREATE SCHEMA', 'CREATE TABLE',
