@@ -541,6 +541,11 @@ impl Planner<'_> {
         restored.maintenance = false;
         restored.blocked.clear();
         restored.paused = existing.paused || self.request.name != self.request.original;
+        for release in restored.releases.values_mut() {
+            let same = existing.releases.values().filter(|it| it.digest == release.digest);
+            let withdrawn = Vec::from_iter(same.flat_map(|it| it.withdrawn.iter().cloned()));
+            release.withdrawn.extend(withdrawn);
+        }
         let release = saved.current.and_then(|number| restored.releases.get(&number));
         let number = release.map(|release| {
             let same = existing.releases.iter().rev().find(|(_, own)| *own == release);

@@ -44,7 +44,13 @@ pub fn addresses(
     for store in STORES.iter().filter(|it| it.binding(release, stored, state) != Binding::Unbound) {
         all.retain(|name, _| !store.variables.contains(&name.as_str()));
     }
-    all.into_iter().filter(|(name, value)| is_address(name, value)).collect()
+    // Without `[db]`, even a local host is the app's database and not a leftover of a template.
+    let is_database_host = |name: &str| name != "REDIS_HOST" && is_host_name(name);
+    all.retain(|name, value| {
+        is_address(name, value)
+            || manifest.db.is_none() && !value.is_empty() && is_database_host(name)
+    });
+    all.into_iter().collect()
 }
 
 /// The variables of `own` whose values are also in `original`, under any name.
@@ -71,8 +77,12 @@ fn is_address(name: &str, value: &str) -> bool {
             .split([':', '+'])
             .any(|word| SCHEMES.split(' ').any(|it| it.eq_ignore_ascii_case(word))),
         // Templates of frameworks set these to the local host, whether or not the app uses them.
-        None => HOST_NAMES.iter().any(|it| name.ends_with(it)) && is_remote(value),
+        None => is_host_name(name) && is_remote(value),
     }
+}
+
+fn is_host_name(name: &str) -> bool {
+    HOST_NAMES.iter().any(|it| name.ends_with(it))
 }
 
 fn is_remote(host: &str) -> bool {
@@ -129,6 +139,13 @@ pub(crate) mod tests {
             A = { from = 'DATABASE_URL' }\nB = 'redis://r.test'\nC = 'sqlite:///data.db'";
         let packed = "A=postgres://db.test/x API=https://api.test REDIS_HOST=127.0.0.1";
         assert_eq!(found(manifest(sections), &variables("B="), packed), "");
+    }
+
+    #[test]
+    fn a_local_database_host_counts_only_without_a_db_section() {
+        let packed = "DB_HOST=127.0.0.1 REDIS_HOST=127.0.0.1 PGHOST=";
+        assert_eq!(found(manifest(""), &variables(""), packed), "DB_HOST");
+        assert_eq!(found(manifest("[db]"), &variables(""), packed), "");
     }
 
     #[test]
