@@ -186,7 +186,13 @@ impl Access<'_> {
                 .fold(path.to_owned(), |all, it| all.replace(it, ""));
             path.trim_end_matches('/').to_owned()
         });
-        (!to.ends_with(&from)).then_some(Diversion::Redirect(status, target))
+        // Every target ends with the home page's empty path.
+        let has_path = to.split_once("://").map_or(to.as_str(), |it| it.1).contains('/');
+        let leaves_home = self.static_prefix.is_some()
+            && from.is_empty()
+            && has_path
+            && !target.contains(self.path.as_str());
+        (leaves_home || !to.ends_with(&from)).then_some(Diversion::Redirect(status, target))
     }
 
     /// `None` for an unknown variable or too long a result.

@@ -29,7 +29,7 @@ impl Files {
             let Some(site) = site else { continue };
             match timeout_at(deadline, self.retained_in(&site, &app.name, host, target)).await {
                 Ok(Some(files)) => all.extend(files),
-                _ if target.ends_with('*') => {}
+                _ if target.ends_with('*') || site.has_app && !has_extension(target) => {}
                 _ => return Err(not_loaded(&app.name)),
             }
         }
@@ -74,6 +74,12 @@ fn purged_url<'a>(purge: &'a Purge, app: &'a AppRecord) -> Option<(&'a str, &'a 
         }
         Purge::App(_) | Purge::Tag(_) => None,
     }
+}
+
+/// Other URLs are the app's pages, whose routine purges must not fail.
+fn has_extension(target: &str) -> bool {
+    let path = target.split_once('?').map_or(target, |it| it.0);
+    std::path::Path::new(path).extension().is_some()
 }
 
 fn not_loaded(app: &str) -> Failure {
