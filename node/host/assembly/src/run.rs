@@ -93,8 +93,7 @@ impl Node {
     /// still hear of it, then membership, so that no name server gives this node's balancer
     /// out while it serves its last requests.
     pub async fn leave(&self, roles: RoleActors) {
-        join_all(self.roles.iter().map(|role| role.drain())).await;
-        join_all(self.roles.iter().map(|role| role.retire())).await;
+        join_all(self.roles.iter().flat_map(|role| [role.drain(), role.retire()])).await;
         // Most of them watch the members.
         self.host.actors.wind_down();
         self.host.membership.leave().await;

@@ -137,7 +137,7 @@ pub trait NodeRole: Send + Sync + 'static {
         std::future::ready(()).boxed()
     }
 
-    /// The node's apps have stopped: replicates what only this node has, while it is still a member.
+    /// The node's apps are stopping: replicates what only this node has, while it is still a member.
     fn retire(&self) -> BoxFuture<'_, ()> {
         std::future::ready(()).boxed()
     }

@@ -26,7 +26,10 @@ impl ServerHandle {
             false => Ok(Unlogged::default()),
         };
         if let Ok(measured) = result {
-            self.unlogged.send_modify(|status| status.measured = measured);
+            self.unlogged.send_modify(|status| {
+                status.has_failed &= !measured.tables.is_empty();
+                status.measured = measured;
+            });
         }
         !self.unlogged.borrow().measured.tables.is_empty()
     }

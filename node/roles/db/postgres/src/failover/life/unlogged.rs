@@ -15,7 +15,7 @@ impl Life {
         let (Doing::Leads { term, .. }, true) = (self.report().doing, is_enabled) else {
             return true;
         };
-        let found = unlogged::measure(&home.run(), &database).await.unwrap_or_default();
+        let Ok(found) = unlogged::measure(&home.run(), &database).await else { return false };
         // The margin is for growth since the handle checked the size.
         if found.bytes == 0 || found.bytes > 2 * MAX_BYTES {
             return found.tables.is_empty();
