@@ -155,6 +155,8 @@ mod tests {
         ] {
             assert_eq!(withheld(SITE, directory, rules), FILES[3..], "{rules}");
         }
+        let login = "RewriteEngine On; RewriteCond %{HTTP_COOKIE} !member; RewriteRule ^ /login [R]";
+        assert_eq!(withheld(SITE, "site", login), FILES);
         let below = format!("{SITE}\npath = '/docs'");
         assert_eq!(withheld(&below, "site", "RedirectMatch 404 ^/docs/sub/"), FILES[3..]);
         let php = format!("web.document_root = '.'\n{SITE}");
@@ -169,6 +171,7 @@ mod tests {
             "RewriteCond %{DOCUMENT_ROOT}%{REQUEST_URI} -f; RewriteRule ^ - [L]; RewriteRule ^ /index.html",
             "RewriteCond %{HTTPS} off; RewriteRule ^ - [F]",
             r"RewriteCond %{HTTP_HOST} !^www\.; RewriteRule (.*) https://www.a.test/$1 [R=301]",
+            "RewriteCond %{HTTP_HOST} !^b; RewriteRule (.*) https://b.test/blog/$1 [R=301]",
             "RewriteCond %{HTTP_USER_AGENT} ^$ [OR]; RewriteCond %{REMOTE_HOST} spam; RewriteRule ^ - [F]",
             r"RewriteCond %{HTTP_REFERER} !^https://a\.test; RewriteRule \.png$ - [F]",
             r"RewriteCond %{THE_REQUEST} \.html; RewriteRule ^ - [R=404]",

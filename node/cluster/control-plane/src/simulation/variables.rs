@@ -64,3 +64,22 @@ fn a_restart_replaces_every_instance_unless_the_new_ones_fail() {
     }
     assert!(world.machine.secrets.former_env.is_empty());
 }
+
+#[test]
+fn an_app_does_not_become_the_owner_of_imported_policies_by_dropping_its_own_url() {
+    let mut world = World::five(1);
+    run(&mut world, deploy("notes", 1, 1), false);
+    let verifiers = [(Role::Db, "v".to_owned())].into();
+    let create = Change::CreateDatabase { name: "notes".to_owned() };
+    run(&mut world, (create, Prepared { verifiers, ..Prepared::default() }), false);
+    let unset = |world: &World, name: &str| {
+        let (app, set, unset) = ("notes".to_owned(), BTreeMap::new(), vec![name.to_owned()]);
+        let change = Change::SetEnv { app, set, unset, no_rollback: false };
+        world.plan(&change, set_env("notes").1).map(drop).map_err(|it| it.code)
+    };
+    assert_eq!(unset(&world, "DATABASE_URL"), Ok(()));
+    let change = crate::state::command::DatabaseCommand::RequireLogin { roles: "web".to_owned() };
+    world.commit(Command::Database { database: "notes".to_owned(), change }, None).unwrap();
+    assert_eq!(unset(&world, "DATABASE_URL"), Err(rung_proto::Code::Precondition));
+    assert_eq!(unset(&world, "COLOR"), Ok(()));
+}

@@ -352,6 +352,16 @@ fn a_release_number_that_was_reused_is_not_overwritten() {
 }
 
 #[test]
+fn a_withdrawn_file_stays_withdrawn() {
+    let mut world = World::running();
+    let (app, name) = ("shop".to_owned(), "leak.pdf".to_owned());
+    world.machine.done(Command::WithdrawFile { app, name, releases: vec![7] });
+    world.restore(&in_place()).unwrap();
+    let app = &world.machine.state.apps["shop"];
+    assert!(app.releases[&app.current.unwrap()].withdrawn.contains("leak.pdf"));
+}
+
+#[test]
 fn a_copy_cannot_take_the_domain_of_the_original() {
     let request = Restore { name: "copy".to_owned(), ..backup() };
     assert_eq!(World::running().restore(&request).unwrap_err().code, Code::AlreadyExists);
