@@ -155,7 +155,8 @@ mod tests {
         ] {
             assert_eq!(withheld(SITE, directory, rules), FILES[3..], "{rules}");
         }
-        let login = "RewriteEngine On; RewriteCond %{HTTP_COOKIE} !member; RewriteRule ^ /login [R]";
+        let login =
+            "RewriteEngine On; RewriteCond %{HTTP_COOKIE} !member; RewriteRule ^ /login [R]";
         assert_eq!(withheld(SITE, "site", login), FILES);
         let below = format!("{SITE}\npath = '/docs'");
         assert_eq!(withheld(&below, "site", "RedirectMatch 404 ^/docs/sub/"), FILES[3..]);

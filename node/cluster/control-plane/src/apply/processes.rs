@@ -47,7 +47,8 @@ pub(super) fn begin_rollout(app: &mut AppRecord, release: u32, format: u32) {
 /// Takes over what the manifest of the new current release says otherwise than the one
 /// before it did. A rollback gives a process with data files no further instances.
 pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, is_rollback: bool, format: u32) {
-    let stays_lone = |app: &AppRecord, process: Option<&str>| is_rollback && app.own_files(process).is_some();
+    let stays_lone =
+        |app: &AppRecord, process: Option<&str>| is_rollback && app.own_files(process).is_some();
     app.workers.retain(|name, _| manifest.workers.contains_key(name));
     let before = app.current.and_then(|current| app.releases.get(&current));
     let before = before.map(|release| release.manifest.clone());
