@@ -14,6 +14,9 @@ const OPTIONS: &[&str] = &[
     "SQLITE_ENABLE_STAT4",
     // The rows that change during a move to PostgreSQL.
     "SQLITE_ENABLE_PREUPDATE_HOOK",
+    // Each level of a cascading foreign key, such as a reply to a reply, is a nested trigger.
+    // The time of a cascade grows with the square of its depth.
+    "SQLITE_MAX_TRIGGER_DEPTH=5000",
     // The defaults of `libsqlite3-sys`, which `rusqlite` is tested with.
     "SQLITE_DEFAULT_FOREIGN_KEYS=1",
     "SQLITE_ENABLE_API_ARMOR",
