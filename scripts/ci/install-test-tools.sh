@@ -219,6 +219,32 @@ install_postgres_version() {
     fi
 }
 
+# Two minor versions of PostgreSQL, unpacked into old/usr and new/usr. Debian offers two only between
+# a security update and its next point release.
+install_postgres_minors() {
+    local folder=$clients_dir/postgres-minors major versions package
+    [ ! -d "$folder" ] || return 0
+    rm -rf "$folder.new"
+    mkdir -p "$folder.new"/{old,new}/usr/{lib,share}/postgresql
+    major=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | cut -d / -f 5 | sort -n | tail -n 1)
+    [ "$(id -u)" != 0 ] || apt-get update -qq
+    mapfile -t versions < <(apt-cache madison "postgresql-$major" | awk '{ print $3 }' | sort -uV)
+    if [ "${#versions[@]}" -gt 0 ] && [ "${versions[0]%%-*}" != "${versions[-1]%%-*}" ]; then
+        for package in "postgresql-$major" "postgresql-client-$major"; do
+            (cd "$folder.new/old" && apt-get download -qq "$package=${versions[0]}")
+            (cd "$folder.new/new" && apt-get download -qq "$package=${versions[-1]}")
+        done
+        find "$folder.new" -maxdepth 2 -name '*.deb' -execdir dpkg-deb --extract {} . ';' -delete
+    elif have micromamba; then
+        micromamba create --quiet --yes --prefix "$PWD/$folder.new/old/usr/lib/postgresql/17" --channel conda-forge postgresql=17.0
+        micromamba create --quiet --yes --prefix "$PWD/$folder.new/new/usr/lib/postgresql/17" --channel conda-forge postgresql=17.10
+    else
+        printf 'test: Debian offers only one version of PostgreSQL, and micromamba is missing\n' >&2
+        return 0
+    fi
+    mv "$folder.new" "$folder"
+}
+
 # Their dumps have newer formats than those of Debian's Redis.
 install_redis_versions() {
     { have micromamba && [ -w /opt ]; } || return 0
@@ -245,6 +271,7 @@ else
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_redis_versions
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_version 17
     [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_version 18
+    [ "${RUNG_TEST_LONG:-}" != 1 ] || install_postgres_minors
     [ "${RUNG_TEST_LONG:-}" != 1 ] || have sidekiq || install_packages ruby-sidekiq
     [ "${RUNG_TEST_LONG:-}" != 1 ] || /usr/bin/python3 -c 'import pika' 2>/dev/null || install_packages python3-pika
     frameworks=(ruby-rails ruby-sqlite3 php-laravel-framework)

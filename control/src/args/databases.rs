@@ -203,6 +203,18 @@ pub enum DbCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Restart the servers of a database on PostgreSQL, replicas first
+    #[command(
+        after_help = "Servers restart automatically after an update of PostgreSQL, but wait for\n\
+        migrations, imports and backups. This command does not.\n\n\
+        Examples:\n  ctl db restart shop --dry-run\n  ctl db restart shop"
+    )]
+    Restart {
+        /// Database name
+        database: String,
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// List the server settings of a database on PostgreSQL
     #[command(after_help = "CURRENT is the value in effect on this node's server.\n\n\
         Examples:\n  ctl db settings shop\n  ctl db settings shop --all")]

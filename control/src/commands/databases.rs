@@ -156,6 +156,10 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
         DbCommand::Set { database, settings, reset, options } => {
             return settings::change(screen, client, database, settings, reset, &options).await;
         }
+        DbCommand::Restart { database, options } => {
+            let change = Change::RestartDatabase { database };
+            return mutation::run(screen, client, change, &options).await;
+        }
         DbCommand::Settings { database, all } => {
             settings::list(screen, client, &database, all).await?
         }

@@ -263,6 +263,10 @@ pub enum Change {
         #[serde(default)]
         reset: Vec<String>,
     },
+    /// Restarts the servers of a database on PostgreSQL, one at a time.
+    RestartDatabase {
+        database: String,
+    },
     /// Changes a login or a role of a database on PostgreSQL.
     DatabaseRole {
         database: String,

@@ -21,7 +21,7 @@ mod volumes;
 pub use citus::CitusVersion;
 pub use databases::{
     ArchiveStatus, CopyKind, CopyPosition, CopyState, CopyStatus, ImmovableTables, LoadedSettings,
-    LogPlace, PostgresServer, Restart, ScrubStatus, SealedCopy, ShardStatus,
+    LogPlace, Outdated, PostgresServer, Restart, ScrubStatus, SealedCopy, ShardStatus,
 };
 pub use files::{BucketStatus, FailedWrite, RestoreStatus, UnsavedFiles};
 pub use limits::LimitStatus;

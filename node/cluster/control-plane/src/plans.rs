@@ -204,6 +204,7 @@ pub fn plan(
         Change::ConfigureDatabase { database, set, reset } => {
             database_settings::configure(database, set, reset, state, view)
         }
+        Change::RestartDatabase { database } => database_settings::restart(database, state, view),
         Change::UpgradeDatabase { database, change } => {
             database_upgrade::plan(database, *change, state, view)
         }

@@ -123,6 +123,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::CreateDatabaseOn { .. }
         | Change::CreatePostgresDatabase { .. }
         | Change::ConfigureDatabase { .. }
+        | Change::RestartDatabase { .. }
         | Change::DatabaseRole { .. }
         | Change::UpgradeDatabase { .. }
         | Change::RemoveDatabase { .. }

@@ -11,4 +11,5 @@ mod db_pooling;
 mod db_postgres;
 mod db_replica_reads;
 mod db_unlogged;
+mod db_updates;
 mod db_upgrade;

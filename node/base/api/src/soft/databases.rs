@@ -167,6 +167,26 @@ pub struct LoadedSettings {
     /// Why the server did not start with this revision. It runs with its previous settings.
     #[serde(default)]
     pub error: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated: Option<Outdated>,
+}
+
+/// The state of a PostgreSQL server whose program or modules were replaced after its start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outdated {
+    /// The files are still changing.
+    Installing,
+    /// The new program does not run, so the server would not return from a restart.
+    Unusable,
+    /// A restart would abort a backup or a long transaction.
+    Busy,
+    /// It works, and restarts when that disturbs nothing.
+    Ready,
+    /// It has waited a day for that.
+    Overdue,
+    /// New sessions cannot load the modules.
+    Broken,
 }
 
 /// Whether a PostgreSQL server must restart for its settings to take effect.

@@ -102,6 +102,10 @@ impl Attempt<'_> {
                 record.postgres.settings.clone_from(settings);
                 record.postgres.revision += 1;
             }
+            DatabaseCommand::Restart => {
+                record.postgres.restarts += 1;
+                record.postgres.revision += 1;
+            }
             DatabaseCommand::SetLogin { name, login } => {
                 record.postgres.logins.remove(name);
                 record.postgres.logins.extend(login.clone().map(|it| (name.clone(), it)));

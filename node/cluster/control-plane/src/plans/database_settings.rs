@@ -1,4 +1,4 @@
-//! The plan for `ctl db set`.
+//! The plans for `ctl db set` and `ctl db restart`.
 
 use std::collections::BTreeSet;
 
@@ -63,6 +63,29 @@ pub(super) fn configure(
         initial: Vec::new(),
         steps: steps("store", &new),
         compensation: steps("roll back", old),
+    }))
+}
+
+/// Plans a rolling restart. It has no rollback: if a server does not return, the others wait for it.
+pub(super) fn restart(name: &str, state: &State, view: &View) -> Result<Planned, Failure> {
+    let database = find_database(Some(name), state)?;
+    if database.kind != StoreKind::Postgres {
+        return Err(Failure::new(Code::Precondition, format!("{name} has no servers to restart"))
+            .because("it uses the embedded engine"));
+    }
+    for members in database.shards.values().filter_map(|it| rollout::members(it.group, view)) {
+        check_majority(name, &members, state, view)?;
+    }
+    let request = Command::Database { database: name.to_owned(), change: DatabaseCommand::Restart };
+    let wait = Work::DatabaseConfigured { database: name.to_owned(), restarts: true };
+    Ok(Some(NewOperation {
+        kind: "db-restart".to_owned(),
+        summary: format!("restart the servers of {name}"),
+        result: format!("the servers of {name} have restarted"),
+        subjects: vec![database_subject(name)],
+        initial: vec![request],
+        steps: vec![StepRecord::new("restart PostgreSQL, replicas first", wait, 3 * STEP_MS)],
+        compensation: Vec::new(),
     }))
 }
 

@@ -100,6 +100,7 @@ generators! { any;
     1 ConfigureDatabase {
         database: any.database(), set: [("work_mem".into(), "8MB".into())].into(), reset: Vec::new()
     }
+    1 RestartDatabase { database: any.database() }
     1 DatabaseRole {
         database: any.database(), name: "reports".into(),
         change: rung_api::RoleChange::Add { login: any.flag(), access: Default::default(), no_inherit: false }

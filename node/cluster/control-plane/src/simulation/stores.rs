@@ -377,11 +377,8 @@ fn report(
     soft.host.disk_available = soft.host.disk_available.saturating_sub(group.bytes);
     match store.kind {
         StoreKind::Postgres => {
-            let settings = Some(LoadedSettings {
-                revision: store.postgres.revision,
-                restart: Default::default(),
-                error: None,
-            });
+            let settings =
+                Some(LoadedSettings { revision: store.postgres.revision, ..Default::default() });
             let major = store.postgres.major.unwrap_or(soft.postgres[0]);
             soft.postgres_servers.push(PostgresServer {
                 group: id,

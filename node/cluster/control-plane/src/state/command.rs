@@ -466,6 +466,8 @@ pub enum DatabaseCommand {
     SetLocale { locale: Locale },
     /// Replaces the server settings of a database on PostgreSQL.
     Configure { settings: BTreeMap<String, String> },
+    /// Begins a rolling restart of a database on PostgreSQL.
+    Restart,
     /// Adds, replaces or removes a further login of a database on PostgreSQL.
     SetLogin { name: String, login: Option<crate::state::logins::LoginRecord> },
     /// Records that an import has policies that restrict these roles.

@@ -27,6 +27,8 @@ pub const CURRENT_READS_FORMAT: u32 = 19;
 pub const QUERY_STREAMS_FORMAT: u32 = 20;
 /// The format from which a purge can withdraw a static file from earlier releases.
 pub const WITHDRAWAL_FORMAT: u32 = 22;
+/// The format from which PostgreSQL servers restart on request, and a broken primary hands over.
+pub const DB_RESTART_FORMAT: u32 = 22;
 
 /// What cannot be done yet, with who is waited for.
 pub fn not_yet(what: &str, waited_for: &[String]) -> Failure {
@@ -149,6 +151,7 @@ impl Command {
             }
             Command::Database { change: DatabaseCommand::Staging(_), .. } => staging::FORMAT,
             Command::Database { change: DatabaseCommand::Replace { .. }, .. } => 6,
+            Command::Database { change: DatabaseCommand::Restart, .. } => DB_RESTART_FORMAT,
             Command::Database {
                 change: DatabaseCommand::SetLocale { .. } | DatabaseCommand::Configure { .. },
                 ..

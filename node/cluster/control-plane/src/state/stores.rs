@@ -166,8 +166,11 @@ pub struct PostgresRecord {
     pub locale: Option<Locale>,
     /// Server settings that override the defaults.
     pub settings: BTreeMap<String, String>,
-    /// Counts the changes of `settings`.
+    /// Counts the changes of `settings` and `restarts`.
     pub revision: u64,
+    /// Counts the requests of `ctl db restart`. A server restarts if it started with another count.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub restarts: u32,
     /// The major version, if an upgrade has selected it. Otherwise only the nodes know it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub major: Option<u32>,

@@ -103,6 +103,9 @@ fn required_format(change: &Change) -> Option<(&'static str, u32)> {
         Change::Restart { .. } => {
             Some(("restarting an app", rung_control_plane::plans::RESTART_FORMAT))
         }
+        Change::RestartDatabase { .. } => {
+            Some(("restarting a database", rung_control_plane::state::formats::DB_RESTART_FORMAT))
+        }
         Change::SetRedisUrl { .. } => {
             Some(("changing a Redis URL", rung_control_plane::state::redis_urls::FORMAT))
         }

@@ -24,6 +24,7 @@ pub mod socket;
 pub mod sql;
 pub mod statistics;
 pub mod timelines;
+pub mod updates;
 pub mod when_woken;
 pub mod wire;
 pub mod words;

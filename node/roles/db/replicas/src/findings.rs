@@ -1,12 +1,13 @@
 //! What `ctl doctor` reports about PostgreSQL installations, upgrades and locks.
 
+use rung_api::soft::Outdated;
 use rung_api::{Finding, Severity};
 use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::DatabaseRecord;
 use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
 use rung_host::finding;
-use rung_proto::Role;
+use rung_proto::{NodeId, Role};
 
 use crate::databases;
 
@@ -16,6 +17,8 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     for (database, shard) in databases(state) {
         let own = |finding: Finding| finding.of_store(&database.name);
         findings.extend(upgrade(database).into_iter().chain(blocked(database, view)).map(own));
+        let nodes = state.nodes.keys();
+        findings.extend(nodes.filter_map(|node| outdated(database, *node, state, view)).map(own));
         if database.postgres.citus.is_some() {
             findings.extend(citus(database, state, view).map(own));
             continue;
@@ -60,6 +63,28 @@ fn citus(database: &DatabaseRecord, state: &State, view: &View) -> Option<Findin
     let what = format!("{name} runs Citus {}, but {}", wanted.version, failure.why);
     let next = format!("{}, or update all nodes and run `ctl shard enable {name}`", failure.next);
     Some(finding(severity, "shards", what, &next))
+}
+
+/// A node whose server still runs the program or the modules from before an update.
+fn outdated(store: &DatabaseRecord, node: NodeId, state: &State, view: &View) -> Option<Finding> {
+    let mut groups = store.shards.values().map(|shard| shard.group);
+    let (group, outdated) =
+        groups.find_map(|group| Some((group, plan::rollout::outdated(node, group, view)?)))?;
+    let (name, node) = (&store.name, state.node_name(node));
+    let (severity, result) = match outdated {
+        Outdated::Unusable => (Severity::Problem, "cannot restart"),
+        Outdated::Broken => (Severity::Problem, "cannot load modules"),
+        _ => (Severity::Warning, "needs a restart"),
+    };
+    let next = match plan::rollout::update_delay(store, group, state, view) {
+        _ if outdated == Outdated::Unusable => "repair the package: `postgres --version` fails",
+        Some(delay) if outdated != Outdated::Broken => {
+            &format!("it waits up to a day for {delay}; `ctl db restart {name}` does not wait")
+        }
+        _ => "it restarts automatically once the other servers serve; see `ctl db show`",
+    };
+    let what = format!("PostgreSQL was updated on {node}, and the server of {name} {result}");
+    Some(finding(severity, "databases", what, next).on_node(&node))
 }
 
 fn blocked(database: &DatabaseRecord, view: &View) -> Option<Finding> {

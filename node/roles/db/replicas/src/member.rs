@@ -10,7 +10,7 @@ use rung_api::soft::{ArchiveStatus, CopyKind, CopyState, CopyStatus};
 use rung_backup::Target;
 use rung_consensus::{Group, GroupConfig, OpenError};
 use rung_control_plane::decisions::databases::{MemberStep, postgres as plan};
-use rung_control_plane::queries::databases::postgres::primary_server;
+use rung_control_plane::queries::databases::postgres::{primary_server, rollout};
 use rung_control_plane::queries::lifecycle::copy_rate;
 use rung_control_plane::queries::links::CutLinks;
 use rung_control_plane::queries::upgrade::preferred_primary;
@@ -276,7 +276,8 @@ impl OpenReplica {
             let restarts = primary.immovable.as_ref().is_some_and(|it| it.restarts_in_place);
             self.member.awaits_restart.send_replace(restarts);
         }
-        let preferred = preferred_primary(shard, &now.state, &now.view);
+        let heir = rollout::heir(database, shard.group, &now.state, &now.view);
+        let preferred = heir.or_else(|| preferred_primary(shard, &now.state, &now.view));
         let preferred = self.change_members(shard, now, cx).or(preferred);
         set_if_different(&self.preferred, preferred);
         if database.is_inactive() {

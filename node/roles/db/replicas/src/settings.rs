@@ -7,7 +7,6 @@ use rung_control_plane::queries::databases::postgres::{
 use rung_control_plane::state::{DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
 use rung_postgres::{ServerSettings, current_settings};
-use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use crate::Replicas;
@@ -25,11 +24,10 @@ pub(crate) fn wanted(
     let db = state.apps.get(database.owner()).and_then(|app| app.manifest()?.db);
     let mut wanted = ServerSettings {
         revision: database.postgres.revision,
-        may_restart: rollout::may_restart(me, database, group, view),
+        restarts: database.postgres.restarts,
+        may_restart: rollout::may_restart(me, database, group, state, view),
         limits: db.map(|db| db.limits).unwrap_or_default(),
-        is_migrating: state.active_runs().any(|run| {
-            run.kind == RunKind::Release && run.start.is_some() && run.app == database.name
-        }),
+        is_migrating: rollout::is_migrating(database, state),
         moves_unlogged: state.format >= UNLOGGED_FORMAT,
         may_empty_unlogged: may_empty_unlogged(state),
         ..ServerSettings::default()

@@ -134,7 +134,7 @@ impl Replayed {
     /// # Errors
     /// When an extension is not installed, an index cannot be rebuilt, or a page is damaged.
     pub async fn finish(self) -> Result<DataDirectory, Problem> {
-        let Self { home, server, admin, database } = self;
+        let Self { home, mut server, admin, database } = self;
         // The backup may have the fence of an upgrade. Nodes check passwords, not the server.
         let role = quoted(&database, '"');
         admin

@@ -25,6 +25,7 @@ use crate::server::running::{Exit, Mode, Running};
 use crate::server::settings::tuning::Tuning;
 use crate::server::settings::{FOR_ANY, synchronous};
 use crate::server::sql::Admin;
+use crate::server::updates::UpdateWatch;
 pub use damage::scrub;
 use health::Health;
 
@@ -37,6 +38,8 @@ const CHECKPOINT: Duration = Duration::from_secs(5);
 /// How long nodes may take to hear that a primary ends, and their clients to end their
 /// transactions.
 const TOLD: Duration = Duration::from_millis(200);
+/// How long a restarting primary may take to write its unlogged tables.
+const SLOW_SHUTDOWN: Duration = Duration::from_secs(100);
 pub const LAST_CHANCE: Duration = Duration::from_secs(1);
 
 pub struct Life {
@@ -171,8 +174,9 @@ impl Life {
         Ok(self.running.insert(running))
     }
 
-    async fn start(&self, mode: Mode) -> Result<Running, Problem> {
+    async fn start(&mut self, mode: Mode) -> Result<Running, Problem> {
         let ServerConfig { home, database, .. } = &self.config;
+        self.tuning.updates = UpdateWatch::new(home, database);
         let settings = self.tuning.prepare(home, mode).await?;
         // Crash recovery of a primary ends with a checkpoint, which shows no progress.
         let stall_timeout = self.health.timeout() * if mode == Mode::Primary { 15 } else { 3 };
@@ -204,18 +208,27 @@ impl Life {
         }
     }
 
-    /// Shuts the server down cleanly, so that the next start reads new settings.
+    /// Shuts the server down cleanly, so that the next start has new settings or programs.
     async fn stop_for_restart(&mut self) {
         let database = &self.config.database;
-        tracing::info!(role = "db", database, "restarting PostgreSQL for new settings");
+        tracing::info!(role = "db", database, "restarting PostgreSQL");
         let Some(mode) = self.running.as_ref().map(Running::mode) else { return };
         if let Ok(admin) = self.admin_in(mode).await {
             // This shortens the shutdown, during which clients wait.
             let _ = timeout(CHECKPOINT, admin.checkpoint()).await;
         }
-        self.say(Doing::Changes);
+        // A failover or an immediate shutdown would empty the unlogged tables that have not moved.
+        let (doing, must_wait) = (self.report().doing, !self.replicate_unlogged().await);
+        self.say(match doing {
+            Doing::Leads { term, .. } if must_wait => Doing::Waits { term },
+            _ => Doing::Changes,
+        });
         if let Ok(admin) = self.admin_in(mode).await {
             wait_for_clients(&admin).await;
+        }
+        if let Some(running) = self.running.as_mut().filter(|_| must_wait) {
+            // After the timeout, `end` escalates.
+            let _ = running.shut_down(SLOW_SHUTDOWN).await;
         }
         self.end(Signal::INT).await;
     }
@@ -311,6 +324,10 @@ impl Life {
             // It is a primary, or was made one a moment ago.
             self.end(Signal::QUIT).await;
             home.be_standby()?;
+        }
+        // It could neither start a WAL receiver, which finding its position needs, nor lead.
+        if self.running.is_some() && self.tuning.updates.is_broken(&home).await {
+            self.end(Signal::INT).await;
         }
         home.configure(self.config.me, FOR_ANY)?;
         self.run(Mode::Standby).await.map(drop)

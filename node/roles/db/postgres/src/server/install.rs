@@ -57,6 +57,15 @@ pub(crate) fn has_module(major: u32, name: &str) -> bool {
     find_file(major, &["lib", "lib/postgresql"], &format!("{name}.so")).is_some()
 }
 
+/// The server program of a version, and its modules.
+pub(crate) fn program_files(major: u32) -> Vec<PathBuf> {
+    let plpgsql = find_file(major, &["lib", "lib/postgresql"], "plpgsql.so");
+    let entries = plpgsql.and_then(|it| fs::read_dir(it.parent()?).ok()).into_iter().flatten();
+    let modules = entries.flatten().map(|it| it.path());
+    let modules = modules.filter(|path| path.extension().is_some_and(|it| it == "so"));
+    modules.chain(find_file(major, &["bin"], "postgres")).collect()
+}
+
 /// Whether servers of a version can create an extension.
 pub(crate) fn has_extension(major: u32, name: &str) -> bool {
     shared_file(major, &format!("extension/{name}.control")).is_some()

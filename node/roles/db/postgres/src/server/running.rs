@@ -351,7 +351,7 @@ impl Running {
     }
 
     /// Stops it with a shutdown checkpoint, or immediately after a timeout.
-    pub async fn shut_down(mut self, limit: Duration) -> Result<(), Problem> {
+    pub async fn shut_down(&mut self, limit: Duration) -> Result<(), Problem> {
         self.child.signal(Signal::INT);
         let exited = timeout(limit, self.ended()).await;
         exited.map(drop).map_err(|_| Problem::new("PostgreSQL did not shut down in time"))

@@ -15,6 +15,7 @@ use crate::state::operation::NewOperation;
 
 mod citus;
 mod unlogged;
+mod updates;
 mod upgrade;
 
 const N2: NodeId = NodeId(2);
@@ -356,7 +357,13 @@ fn servers_restart_one_at_a_time_and_the_primary_after_the_replicas_that_can() {
         }
         let database = &machine.state.databases["shop"];
         let has_turn = |node: &u64| {
-            rollout::may_restart(NodeId(*node), database, database.shards[&0].group, &view)
+            rollout::may_restart(
+                NodeId(*node),
+                database,
+                database.shards[&0].group,
+                &machine.state,
+                &view,
+            )
         };
         let is_done = rollout::progress("shop", true, &machine.state, &view) == Progress::Reached;
         ((1..=3).filter(has_turn).collect::<Vec<_>>(), is_done)

@@ -1,6 +1,6 @@
 //! Tracks whether a primary's unlogged tables can move with it.
 
-use rung_api::soft::ImmovableTables;
+use rung_api::soft::{ImmovableTables, Outdated};
 
 use super::{REQUEST_TIMEOUT, ServerHandle, ServerMessage};
 use crate::failover::protocol::Doing;
@@ -36,8 +36,12 @@ impl ServerHandle {
 
     /// The tables that a change of primary would empty, as of the last measurement.
     pub fn immovable_tables(&self) -> Option<ImmovableTables> {
+        // The rewrite needs PL/pgSQL.
+        let outdated = self.report.borrow().settings.as_ref().and_then(|it| it.outdated);
+        let is_broken = outdated == Some(Outdated::Broken);
         let UnloggedStatus { measured, has_failed, restarts_in_place } = &*self.unlogged.borrow();
-        let is_immovable = measured.bytes > MAX_BYTES || measured.is_entangled || *has_failed;
+        let is_immovable =
+            measured.bytes > MAX_BYTES || measured.is_entangled || *has_failed || is_broken;
         let names = Vec::from_iter(measured.tables.iter().take(MAX_NAMES).cloned());
         (is_immovable && !names.is_empty() && self.settings.borrow().moves_unlogged)
             .then_some(ImmovableTables { names, restarts_in_place: *restarts_in_place })

@@ -103,6 +103,11 @@ impl Life {
                 extensions::follow_machine(&home, &admin).await;
                 let loaded = tuning.reload(&home, &admin, &started, Mode::Standby).await;
                 if !is_streaming {
+                    // Its WAL receiver would fail forever. It confirms no commits, so it need not
+                    // wait for its turn.
+                    if tuning.updates.is_broken(&home).await {
+                        return Ok(());
+                    }
                     say(report, goes_on(&home, Doing::Changes, position));
                     stall.unchanged_for += LOOK / 10;
                     wake_soon(&home).await;

@@ -20,6 +20,7 @@ use crate::server::install::{has_module, installed, version_of};
 use crate::server::process::{command, output};
 use crate::server::running::Mode;
 use crate::server::sql::Admin;
+use crate::server::updates::UpdateWatch;
 
 /// Included at the end of `postgresql.conf`.
 pub const FILE: &str = "settings.conf";
@@ -45,6 +46,8 @@ pub struct ServerSettings {
     pub reload: BTreeMap<String, String>,
     /// Settings that take effect on a restart.
     pub restart: BTreeMap<String, String>,
+    /// The number of requested restarts.
+    pub restarts: u32,
     /// Whether it is this server's turn in a rolling restart.
     pub may_restart: bool,
     /// The memory and CPU of the server.
@@ -74,6 +77,7 @@ pub struct StartupSettings {
     citus: Option<String>,
     /// The limits at startup. `None` for a temporary server, which is not a replica.
     pub limits: Option<ResourceLimits>,
+    restarts: u32,
 }
 
 impl StartupSettings {
@@ -84,7 +88,7 @@ impl StartupSettings {
         };
         let loads_citus = configured.contains_key(citus::VERSION_SETTING);
         let citus = loads_citus.then(|| citus::configuration(home.major().unwrap_or_default()));
-        Self { configured, effective, citus, limits: None }
+        Self { configured, effective, citus, limits: None, restarts: 0 }
     }
 
     pub fn loads_citus(&self) -> bool {
@@ -105,11 +109,13 @@ pub struct Tuning {
     last_good: Option<Values>,
     /// Startup values with which the server exited, and its error.
     rejected: Option<(Values, String)>,
+    /// Of the server that was started last.
+    pub updates: UpdateWatch,
 }
 
 impl Tuning {
     pub fn new(wanted: watch::Receiver<ServerSettings>) -> Self {
-        Self { wanted, last_good: None, rejected: None }
+        Self { wanted, last_good: None, rejected: None, updates: UpdateWatch::default() }
     }
 
     /// Writes the settings for a server that is about to start.
@@ -117,7 +123,8 @@ impl Tuning {
         let wanted = self.wanted.borrow().clone();
         let fallback = self.last_good.clone().filter(|_| self.rejection(&wanted).is_some());
         let startup = StartupSettings::new(home, fallback.unwrap_or(wanted.restart), mode).await;
-        let startup = StartupSettings { limits: Some(wanted.limits), ..startup };
+        let startup =
+            StartupSettings { limits: Some(wanted.limits), restarts: wanted.restarts, ..startup };
         write(home, &startup, &wanted.reload)?;
         Ok(startup)
     }
@@ -160,7 +167,7 @@ impl Tuning {
         let buffers = |it: ResourceLimits| limited_buffers(it.memory_bytes.unwrap_or(u64::MAX));
         let is_oversized = !wanted.restart.contains_key("shared_buffers")
             && buffers(started.limits.unwrap_or_default()) > buffers(wanted.limits);
-        let restart = if is_oversized {
+        let restart = if is_oversized || started.restarts != wanted.restarts {
             Restart::Ready
         } else if started.effective == wanted.restart {
             Restart::NotNeeded
@@ -171,15 +178,16 @@ impl Tuning {
         } else {
             Restart::Ready
         };
-        Some(LoadedSettings { revision: wanted.revision, restart, error })
+        let outdated = self.updates.poll(home, admin).await;
+        Some(LoadedSettings { revision: wanted.revision, restart, error, outdated })
     }
 
     /// Whether a server with this result of [`Tuning::reload`] should restart now.
     pub fn is_restart_due(&self, loaded: Option<&LoadedSettings>) -> bool {
         let wanted = self.wanted.borrow();
-        let ready =
-            LoadedSettings { revision: wanted.revision, restart: Restart::Ready, error: None };
-        wanted.may_restart && loaded == Some(&ready)
+        let loaded = loaded.filter(|it| it.revision == wanted.revision && it.error.is_none());
+        wanted.may_restart
+            && loaded.is_some_and(|it| it.restart == Restart::Ready || it.outdated.is_some())
     }
 }
 

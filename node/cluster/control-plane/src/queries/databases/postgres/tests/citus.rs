@@ -58,7 +58,12 @@ impl World {
     fn settle(&mut self, fails: fn(&CitusJob) -> bool) {
         for _ in 0..500 {
             let (revision, error) = (self.shop().postgres.revision, self.start_error.clone());
-            let settings = Some(LoadedSettings { revision, error, restart: Restart::NotNeeded });
+            let settings = Some(LoadedSettings {
+                revision,
+                error,
+                restart: Restart::NotNeeded,
+                outdated: None,
+            });
             let server = |it: &ShardRecord| PostgresServer {
                 group: it.group,
                 major: 15,
