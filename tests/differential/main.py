@@ -59,8 +59,11 @@ def execute(url, *statements):
 
 
 @contextlib.contextmanager
-def plain_server(*options):
-    """Yields the URLs of the owner of a new database and of the superuser."""
+def plain_server(*options, port=None):
+    """Yields the URLs of the owner of a new database and of the superuser.
+
+    With `port`, the server also listens on loopback, for drivers without Unix sockets.
+    """
     programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
     with tempfile.TemporaryDirectory(prefix="rung-postgres-") as folder:
         prefix = ["setpriv", "--pdeathsig", "KILL"]
@@ -71,12 +74,16 @@ def plain_server(*options):
         subprocess.check_output(prefix + init, cwd=folder)
         start = [programs / "postgres", "-Ddata", "-F", "-h", "", "-k", folder, *options]
         start.append(f"--citus.local_hostname={folder}")
+        if port:
+            start += ["-h127.0.0.1", f"-p{port}"]
+        port = port or 5432
         with subprocess.Popen(prefix + start, cwd=folder, stderr=subprocess.DEVNULL) as server:
             try:
-                wait_for("PostgreSQL", lambda: not subprocess.call(["pg_isready", "-qh", folder]))
+                is_ready = ["pg_isready", "-qh", folder, f"-p{port}"]
+                wait_for("PostgreSQL", lambda: not subprocess.call(is_ready))
                 create = ["CREATE USER shop", "CREATE DATABASE shop OWNER shop"]
-                execute(f"host={folder} user=admin dbname=postgres", *create)
-                yield [f"postgres:///shop?host={folder}&user={it}" for it in ("shop", "admin")]
+                execute(f"host={folder} port={port} user=admin dbname=postgres", *create)
+                yield [f"postgres:///shop?host={folder}&port={port}&user={it}" for it in ("shop", "admin")]
             finally:
                 server.send_signal(signal.SIGQUIT)
 

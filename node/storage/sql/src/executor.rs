@@ -1,6 +1,7 @@
 //! Executes statements on one SQLite connection.
 
 mod brevity;
+mod cascades;
 mod catalog_state;
 mod copy_in;
 mod copy_out;
@@ -245,7 +246,7 @@ impl Executor {
 
     /// Executes a statement of the kinds read, write, schema and vacuum, and `COPY ... TO
     /// STDOUT`, whose records are given to the sink one by one with the number of fields
-    /// 0. What it changed before an error is undone.
+    /// 0. After an error, the caller must roll back the transaction or its savepoint.
     ///
     /// # Errors
     /// As PostgreSQL's; 57014 if the connection was interrupted, which also undoes the
@@ -336,8 +337,13 @@ impl Executor {
                 }
                 let mut run =
                     |it: &mut Self, plan: &Plan| it.run(plan, &values, formats, context, rows);
-                let mut complete = match plan.target.is_some() && self.catalog.shard.is_some() {
-                    true => self.write_on_shard(statement, &plan, context, &mut run)?,
+                let mut complete = match plan.target.is_some() {
+                    true => {
+                        self.checking_keys(&plan, &values, context, |it| match it.catalog.shard {
+                            Some(_) => it.write_on_shard(statement, &plan, context, &mut run),
+                            None => run(it, &plan),
+                        })?
+                    }
                     false => run(self, &plan)?,
                 };
                 if context.tells_tables {
@@ -354,7 +360,7 @@ impl Executor {
             }
             (Kind::Session(command), _) => match &**command {
                 SessionCommand::SetConstraints { names, deferred } => {
-                    self.set_constraints(names, *deferred)
+                    self.set_constraints(names, *deferred, context)
                 }
                 SessionCommand::LockTable { tables, .. } => self.lock_tables(tables),
                 _ => Err(for_the_session()),
@@ -379,6 +385,7 @@ impl Executor {
             target: Some(Arc::clone(table)),
             keys: Default::default(),
             notes_rows: false,
+            acts_on_target: false,
             cacheable: false,
             is_brief: Default::default(),
             tables: Default::default(),
@@ -495,7 +502,7 @@ impl Executor {
             return Ok(filled);
         }
         let plan = self.plan(statement, parameter_types, context)?;
-        let values = run::decoded(&plan, parameters, context)?;
+        let values = run::decoded(&plan, parameters, &self.catalog, context)?;
         Ok((plan, values))
     }
 
@@ -517,7 +524,7 @@ impl Executor {
             ));
         }
         let plan = self.plan(statement, parameter_types, context)?;
-        let values = run::decoded(&plan, parameters, context)
+        let values = run::decoded(&plan, parameters, &self.catalog, context)
             .unwrap_or_else(|_| vec![rusqlite::types::Value::Null; plan.parameters.len()]);
         self.explain_plan(&plan, &values, rows)
     }

@@ -30,7 +30,7 @@ use rusqlite::types::Value;
 pub(crate) use definitions::{constraint_text, index_texts};
 pub(crate) use dependencies::read_by;
 pub(crate) use functions::{FUNCTIONS, TABLE_FUNCTIONS, relation_oid, type_text};
-pub(crate) use oid_names::encode_with_names;
+pub(crate) use oid_names::{encode_with_names, resolve_names};
 pub(crate) use relations::find;
 pub use sequence_values::SequenceValues;
 

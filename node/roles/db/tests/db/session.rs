@@ -338,7 +338,8 @@ fn foreign_keys_are_checked_when_the_transaction_asks_for_it() {
     let cluster = Cluster::start(2, 1, |_| {});
     cluster.client().run(
         "CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent \
-         DEFERRABLE); CREATE TABLE strict (id int REFERENCES parent)",
+         DEFERRABLE); CREATE TABLE strict (id int REFERENCES parent); \
+         CREATE TABLE late (id int REFERENCES parent INITIALLY DEFERRED)",
     );
     for (number, node) in (1..).zip(&cluster.nodes) {
         let mut client = node.client();
@@ -358,6 +359,12 @@ fn foreign_keys_are_checked_when_the_transaction_asks_for_it() {
                 "23503",
             ),
             ("INSERT INTO child VALUES (9)", "23503"),
+            ("SET CONSTRAINTS ALL DEFERRED; INSERT INTO strict VALUES (9)", "23503"),
+            ("SET CONSTRAINTS ALL IMMEDIATE; INSERT INTO late VALUES (9)", "23503"),
+            (
+                "SAVEPOINT s; SET CONSTRAINTS ALL DEFERRED; ROLLBACK TO s; INSERT INTO child VALUES (9)",
+                "23503",
+            ),
             ("SET CONSTRAINTS strict_id_fkey DEFERRED", "42809"),
             ("SET CONSTRAINTS nobody DEFERRED", "42704"),
         ] {

@@ -5,6 +5,7 @@ use sqlparser::ast::{Delete, FromTable, TableFactor};
 use super::Analyzer;
 use super::expression::quoted;
 use super::from::table_columns;
+use super::insert::row_key;
 use super::plan::{Change, KeyValues, Tag};
 use super::scope::{Place, Relations, Scope, ScopeRelation, folded};
 use crate::{SqlError, SqlState};
@@ -59,9 +60,24 @@ impl Analyzer<'_> {
         };
         let (returning, columns) =
             self.returning(delete.returning.as_deref(), &relation, &name, others)?;
-        let condition = self.snapshots.where_clause(condition);
+        let table = quoted(&relation.name);
+        let clauses = if self.snapshots.acts_on_target {
+            // SQLite would not report a row that an action deletes first, so the executor gets
+            // the result from `rung_collect`, which runs before any row is deleted.
+            let (key, condition) = (row_key(&relation, "r0"), condition.as_deref().unwrap_or("1"));
+            let query = format!("SELECT {key} FROM {table} AS r0 WHERE {condition}");
+            let targets = self.snapshots.materialize("targets", &query);
+            let items = returning.trim_start_matches(" RETURNING ");
+            format!(
+                " WHERE ({key}) IN {targets} AND (SELECT count(rung_collect({items})) \
+                 FROM {table} WHERE ({}) IN {targets}) >= 0",
+                row_key(&relation, &table)
+            )
+        } else {
+            self.snapshots.where_clause(condition) + &returning
+        };
         Ok(Change {
-            sql: format!("DELETE FROM {} AS r0{condition}{returning}", quoted(&relation.name)),
+            sql: format!("DELETE FROM {table} AS r0{clauses}"),
             returning: columns,
             tag: Tag::Delete,
             target: relation,

@@ -45,6 +45,8 @@ pub(crate) struct Plan {
     pub keys: KeyValues,
     /// It notes which rows it has touched, as a row more for each.
     pub notes_rows: bool,
+    /// It is an `UPDATE` or a `DELETE` whose foreign key actions can reach its own table.
+    pub acts_on_target: bool,
     /// Whether it may be used for other sessions and moments.
     pub cacheable: bool,
     /// Whether it changes a few rows only, once somebody has asked.
@@ -104,6 +106,7 @@ pub(crate) fn plan(
                     target: None,
                     keys: KeyValues::default(),
                     notes_rows: false,
+                    acts_on_target: false,
                     cacheable: analyzer.cacheable,
                     is_brief: OnceLock::new(),
                     tables: OnceLock::new(),
@@ -124,6 +127,7 @@ pub(crate) fn plan(
         target: Some(change.target),
         keys: change.keys,
         notes_rows: change.notes_rows,
+        acts_on_target: analyzer.snapshots.acts_on_target && change.tag != Tag::Insert,
         cacheable: analyzer.cacheable,
         is_brief: OnceLock::new(),
         tables: OnceLock::new(),

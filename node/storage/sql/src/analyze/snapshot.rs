@@ -28,6 +28,8 @@ pub(super) struct Snapshots {
     with_names: Vec<String>,
     /// The statement's only change is one new row.
     pub inserts_one_row: bool,
+    /// A foreign key action can change rows of the statement's own table.
+    pub acts_on_target: bool,
     /// The number of references to changed data that have been translated.
     pub changed_reads: usize,
     mode: Mode,
@@ -58,7 +60,7 @@ impl Snapshots {
     }
 
     /// Defines a snapshot and returns its name.
-    fn materialize(&mut self, alias: &str, query: &str) -> String {
+    pub fn materialize(&mut self, alias: &str, query: &str) -> String {
         let name = snapshot_name(alias);
         self.definitions.push(format!("{name} AS MATERIALIZED ({query})"));
         self.materialized.push(name.clone());
@@ -148,7 +150,7 @@ impl Analyzer<'_> {
     /// Records an updated column or deleted rows, and their effects on generated columns and,
     /// through foreign key actions, on other rows.
     fn record_change(&mut self, table: &Relation, column: Option<&String>) {
-        let mut queue = vec![(table, column)];
+        let (target, mut queue) = (&table.name, vec![(table, column)]);
         while let Some((changed, column)) = queue.pop() {
             if !self.snapshots.changes.insert((changed.name.clone(), column.cloned())) {
                 continue;
@@ -167,10 +169,11 @@ impl Analyzer<'_> {
                     continue;
                 }
                 match column.map_or(on_delete, |_| on_update).as_str() {
-                    "NO ACTION" | "RESTRICT" => {}
+                    "NO ACTION" | "RESTRICT" => continue,
                     "CASCADE" if column.is_none() => queue.push((child, None)),
                     _ => queue.extend(key.columns.iter().map(|name| (child, Some(name)))),
                 }
+                self.snapshots.acts_on_target |= child.name == *target;
             }
         }
     }

@@ -5,6 +5,7 @@ use sqlparser::ast::{TableFactor, Update, UpdateTableFromKind};
 use super::Analyzer;
 use super::expression::quoted;
 use super::from::table_columns;
+use super::insert::row_key;
 use super::plan::{Change, KeyValues, Tag};
 use super::returning::remember;
 use super::scope::{Place, Relations, Scope, ScopeRelation, folded};
@@ -48,16 +49,22 @@ impl Analyzer<'_> {
         let others = from.as_ref().map(|from| from.relations.clone()).unwrap_or_default();
         relations.append(others.clone())?;
         let scope = Scope::new(&relations, Place::Assignment, None);
-        let set = self.assignments(&update.assignments, &relation, scope)?.join(", ");
+        let mut set = self.assignments(&update.assignments, &relation, scope)?.join(", ");
         let mut keys = KeyValues::default();
         let (names, values): (Vec<String>, Vec<String>) =
             std::mem::take(&mut self.assigned_values).into_iter().unzip();
+        if let Some(first) = names.first().filter(|_| self.snapshots.acts_on_target) {
+            // This counts the rows to update. The later assignment to the same column prevails.
+            set = format!("{} = rung_note_row({}), {set}", quoted(first), row_key(&relation, "r0"));
+        }
         keys.columns = names;
         remember(&mut keys, &values);
         let from = match from.filter(|from| !from.sql.is_empty()) {
             Some(from) => format!(" FROM {}", from.sql),
             // With FROM, SQLite computes all new values before it changes a row.
-            None if self.snapshots.changed_reads > 0 => " FROM (SELECT 1)".to_owned(),
+            None if self.snapshots.changed_reads > 0 || self.snapshots.acts_on_target => {
+                " FROM (SELECT 1)".to_owned()
+            }
             None => String::new(),
         };
         let condition = match &update.selection {

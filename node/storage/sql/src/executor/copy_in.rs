@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::result::Complete;
 use crate::sharding::{SLOTS, Share, key_of};
 use crate::statement::{CopyCommand, CopyFormat, CopySource};
+use crate::system::resolve_names;
 use crate::{Relation, SqlError, SqlState};
 
 /// A COPY in progress. It belongs to the transaction in which it began.
@@ -17,6 +18,8 @@ pub struct CopyIn {
     records: Records,
     plan: Arc<Plan>,
     rows: u64,
+    /// A deferred foreign key was already violated when it began.
+    was_violated: bool,
     /// On a shard, every row must belong to one of its slots.
     shard: Option<(KeyFields, Arc<Share>)>,
 }
@@ -77,7 +80,13 @@ impl Executor {
         let known: Vec<_> = records.types.iter().map(|one| Some(one.base.clone())).collect();
         let plan = self.plan(&statement, &known, context)?;
         let shard = self.slot_check(relation, &records.names, context)?;
-        Ok(CopyIn { records, plan, rows: 0, shard })
+        Ok(CopyIn {
+            records,
+            plan,
+            rows: 0,
+            was_violated: self.deferred_violation().is_some(),
+            shard,
+        })
     }
 
     /// What rows are checked against, unless this file takes all rows of the table.
@@ -122,6 +131,7 @@ impl Executor {
     /// All data has come.
     pub fn copy_end(&mut self, mut copy: CopyIn, context: &Context) -> Result<Complete, SqlError> {
         self.copy_pending(&mut copy, true, context)?;
+        self.check_immediate(&copy.plan, &[], copy.was_violated, context)?;
         let effects = std::mem::take(&mut self.context.lock().effects);
         Ok(Complete {
             tag: format!("COPY {}", copy.rows),
@@ -149,7 +159,9 @@ impl Executor {
         let mut statement = prepared.map_err(|error| errors::plain(&error))?;
         let records = &mut copy.records;
         while let Some(fields) = records.next_record(at_end)? {
-            let values = records.values(&fields, context)?;
+            let values = records.values(&fields, context)?.into_iter().zip(&copy.plan.parameters);
+            let values = values.map(|(value, base)| resolve_names(value, base, &self.catalog));
+            let values = values.collect::<Result<Vec<_>, _>>()?;
             if let Some((key, share)) = &copy.shard {
                 let slot = key.slot(&fields, records.format(), context);
                 if !share.slots.contains(slot.map_err(|error| records.located(error, None))?) {

@@ -66,7 +66,10 @@ pub(super) fn plain(error: &rusqlite::Error) -> SqlError {
 /// SQLite's errors of no class of their own, by what they say.
 fn general(message: &str) -> SqlError {
     let is = |part: &str| message.contains(part);
-    if is("too many") || is("too large") || is("at most ") || is("parser stack overflow") {
+    if ["too many", "too large", "too deep", "at most ", "parser stack overflow"]
+        .into_iter()
+        .any(is)
+    {
         return SqlError::new(
             SqlState::LIMIT_EXCEEDED,
             format!("statement too complex: {message}"),
@@ -113,7 +116,10 @@ pub(super) fn violation<'c>(
             Some(Violation::Other(null_violation(table, column)))
         }
         ffi::SQLITE_CONSTRAINT_CHECK => Some(Violation::Other(check(subject, catalog))),
-        ffi::SQLITE_CONSTRAINT_FOREIGNKEY => Some(Violation::ForeignKey),
+        // SQLite implements RESTRICT as a trigger.
+        ffi::SQLITE_CONSTRAINT_FOREIGNKEY | ffi::SQLITE_CONSTRAINT_TRIGGER => {
+            Some(Violation::ForeignKey)
+        }
         _ => None,
     }
 }

@@ -14,6 +14,8 @@ use crate::{SqlError, SqlState};
 
 /// Rows that one statement may note.
 const MAXIMUM_ROWS: usize = 4_000_000;
+/// Memory for the result that one statement collects.
+const MAX_COLLECTED_BYTES: usize = 1 << 30;
 
 /// The rows that a statement has inserted or updated, by hashes of their keys.
 #[derive(Clone, Default)]
@@ -24,6 +26,9 @@ struct Rows {
     all: HashSet<u128>,
     /// The row that ON CONFLICT has updated last.
     updated: Option<u128>,
+    /// The arguments of each call of `rung_collect`.
+    collected: Vec<Vec<Value>>,
+    collected_bytes: usize,
 }
 
 impl Noted {
@@ -32,14 +37,37 @@ impl Noted {
         *self.0.lock() = Rows::default();
     }
 
+    pub fn len(&self) -> usize {
+        self.0.lock().all.len()
+    }
+
+    pub fn take_collected(&self) -> Vec<Vec<Value>> {
+        std::mem::take(&mut self.0.lock().collected)
+    }
+
+    fn collect(&self, call: &Call<'_>) -> rusqlite::Result<bool> {
+        let size =
+            |index| size_of::<Value>() + call.get_raw(index).as_bytes().map_or(0, <[_]>::len);
+        let mut rows = self.0.lock();
+        rows.collected_bytes += size_of::<Vec<Value>>() + (0..call.len()).map(size).sum::<usize>();
+        if rows.collected_bytes > MAX_COLLECTED_BYTES {
+            let error =
+                SqlError::new(SqlState::LIMIT_EXCEEDED, "the result of DELETE exceeds 1 GiB");
+            return Err(raise(error.hint("Delete the rows in several statements.")));
+        }
+        rows.collected
+            .push((0..call.len()).map(|index| call.get(index)).collect::<Result<_, _>>()?);
+        Ok(true)
+    }
+
     fn note(&self, row: u128) -> Result<(), SqlError> {
         let rows = &mut self.0.lock().all;
         if rows.len() >= MAXIMUM_ROWS {
             return Err(SqlError::new(
                 SqlState::LIMIT_EXCEEDED,
-                format!("ON CONFLICT DO UPDATE of more than {MAXIMUM_ROWS} rows"),
+                format!("this statement cannot write more than {MAXIMUM_ROWS} rows"),
             )
-            .hint("Insert them in several statements."));
+            .hint("Write them in several statements."));
         }
         rows.insert(row);
         Ok(())
@@ -86,6 +114,8 @@ fn register_notes(connection: &Connection, noted: &Noted) -> rusqlite::Result<()
     connection.create_scalar_function("rung_note_row", -1, flags, move |call| {
         own.note(hash_of(call)).map(|()| true).map_err(raise)
     })?;
+    let own = noted.clone();
+    connection.create_scalar_function("rung_collect", -1, flags, move |call| own.collect(call))?;
     let own = noted.clone();
     connection.create_scalar_function("rung_new_row", -1, flags, move |call| {
         own.check(hash_of(call)).map(|()| true).map_err(raise)

@@ -132,18 +132,24 @@ impl Executor {
     }
 
     /// SQLite says only that some foreign key is violated.
-    fn foreign_key(&self, target: &Relation, plan: &Plan, values: &[Value]) -> SqlError {
+    pub(super) fn foreign_key(&self, target: &Relation, plan: &Plan, values: &[Value]) -> SqlError {
         if plan.tag != Tag::Delete
             && let Some(error) = self.missing_parent(target, plan, values)
         {
             return error;
         }
-        let incoming = incoming(target, &self.catalog);
-        if let ([(child, constraint)], true) = (incoming.as_slice(), plan.tag != Tag::Insert) {
+        let incoming = match plan.tag {
+            // A row that another shard has deleted comes without a statement.
+            Tag::Delete if !plan.sql.is_empty() => self.keys_against_delete(plan),
+            _ => incoming(target, &self.catalog),
+        };
+        if let ([(child, constraint)], true) = (incoming.as_slice(), plan.tag != Tag::Insert)
+            && let ConstraintKind::ForeignKey { table: parent, .. } = &constraint.kind
+        {
             let message = format!(
-                "update or delete on table \"{}\" violates foreign key constraint \"{}\" on \
-                 table \"{}\"",
-                target.name, constraint.name, child.name
+                "update or delete on table \"{parent}\" violates foreign key constraint \"{}\" \
+                 on table \"{}\"",
+                constraint.name, child.name
             );
             let mut error = SqlError::new(SqlState::FOREIGN_KEY_VIOLATION, message);
             error.table = Some(child.name.clone());
@@ -160,6 +166,18 @@ impl Executor {
         let mut error = SqlError::new(SqlState::FOREIGN_KEY_VIOLATION, message);
         error.table = Some(target.name.clone());
         error
+    }
+
+    /// The keys that can refuse a `DELETE`, including those of the tables that it cascades to.
+    fn keys_against_delete(&self, plan: &Plan) -> Vec<(&Relation, &Constraint)> {
+        let written = self.tables_of(plan).unwrap_or_default();
+        let tables = written.iter().filter_map(|name| self.catalog.relations.get(&**name));
+        let keys = tables.flat_map(|table| incoming(table, &self.catalog));
+        let refuses = |kind: &ConstraintKind| {
+            matches!(kind, ConstraintKind::ForeignKey { on_delete, .. }
+                if on_delete == "NO ACTION" || on_delete == "RESTRICT")
+        };
+        keys.filter(|(_, key)| refuses(&key.kind)).collect()
     }
 
     fn missing_parent(&self, target: &Relation, plan: &Plan, values: &[Value]) -> Option<SqlError> {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
 use rusqlite::types::{FromSql, Value, ValueRef};
-use rusqlite::{Connection, ErrorCode, Row, Statement, StatementStatus};
+use rusqlite::{Connection, ErrorCode, Statement, StatementStatus};
 
 use super::like_ranges::with_ranges;
 use super::{Executor, errors, explain_column};
@@ -36,6 +36,7 @@ impl Executor {
             (None, None) => (plan.generic.choose(&plan.sql), values),
         };
         let mut buffer = std::mem::take(&mut self.buffer);
+        let total_changes = self.connection.total_changes();
         let prepared = self.connection.prepare_cached(sql).map_err(Failure::from);
         let result = prepared.and_then(|mut statement| {
             bind(&mut statement, bound)?;
@@ -59,7 +60,14 @@ impl Executor {
         if buffer.capacity() <= BUFFER_KEPT {
             self.buffer = buffer;
         }
+        // Frees the rows that a failed statement has collected.
+        if plan.acts_on_target {
+            self.noted.take_collected();
+        }
         match result {
+            Ok(complete) if plan.acts_on_target && plan.tag == Tag::Update => {
+                self.check_own_actions(plan, total_changes).map(|()| complete)
+            }
             Ok(complete) => Ok(complete),
             Err(Failure::Sql(error)) => Err(error),
             Err(Failure::Sqlite(error)) => Err(self.explained(&error, plan, values)),
@@ -75,8 +83,21 @@ impl Executor {
         context: &Context,
         sink: &mut dyn RowSink,
     ) -> Result<Complete, Failure> {
-        if plan.tag == Tag::Insert {
+        if plan.tag == Tag::Insert || plan.acts_on_target {
             self.noted.clear();
+        }
+        if plan.tag == Tag::Delete && plan.acts_on_target {
+            statement.raw_execute()?;
+            let (rows, columns) = (self.noted.take_collected(), formatted(plan, formats)?);
+            let mut suspended = !columns.is_empty() && sink.columns(&columns).is_break();
+            for row in rows.iter().filter(|_| !columns.is_empty()) {
+                if suspended {
+                    break;
+                }
+                write_row(buffer, |at| Ok((&row[at]).into()), &columns, &self.catalog, context)?;
+                suspended = sink.row(buffer, columns.len()).is_break();
+            }
+            return Ok(complete(plan.tag, rows.len() as u64, suspended));
         }
         if plan.columns.is_empty() && plan.tag != Tag::Select {
             if !plan.notes_rows {
@@ -88,17 +109,16 @@ impl Executor {
             return Ok(complete(plan.tag, self.connection.changes(), false));
         }
         let columns = formatted(plan, formats)?;
-        let mut suspended = sink.columns(&columns).is_break();
         let mut count = 0;
         let mut rows = statement.raw_query();
-        while let Some(row) = rows.next()? {
-            if suspended {
-                break;
-            }
-            buffer.clear();
-            write_row(buffer, row, &columns, &self.catalog, context)?;
+        // A write that fails has given nothing to the sink, so it can run again.
+        let mut next = rows.next()?;
+        let mut suspended = sink.columns(&columns).is_break();
+        while let Some(row) = next.filter(|_| !suspended) {
+            write_row(buffer, |at| row.get_ref(at), &columns, &self.catalog, context)?;
             count += 1;
             suspended = sink.row(buffer, columns.len()).is_break();
+            next = rows.next()?;
         }
         drop(rows);
         if suspended && plan.tag != Tag::Select {
@@ -194,6 +214,7 @@ impl From<SqlError> for Failure {
 pub(super) fn decoded(
     plan: &Plan,
     parameters: &Parameters,
+    catalog: &Catalog,
     context: &Context,
 ) -> Result<Vec<Value>, SqlError> {
     if parameters.values.len() != plan.parameters.len() {
@@ -214,7 +235,7 @@ pub(super) fn decoded(
         };
         let data_type = TypeUse { base: base.clone(), modifier: -1 };
         values.push(match parameters.formats.of(index) {
-            0 => decode_text(bytes, &data_type, context)?,
+            0 => system::resolve_names(decode_text(bytes, &data_type, context)?, base, catalog)?,
             1 => decode_binary(bytes, &data_type)?,
             format => return Err(unknown_format(format)),
         });
@@ -248,15 +269,16 @@ fn formatted<'p>(plan: &'p Plan, formats: &Formats) -> Result<Cow<'p, [ResultCol
     Ok(columns.map(|(column, format)| ResultColumn { format, ..column.clone() }).collect())
 }
 
-fn write_row(
+fn write_row<'v>(
     buffer: &mut Vec<u8>,
-    row: &Row<'_>,
+    field: impl Fn(usize) -> rusqlite::Result<ValueRef<'v>>,
     columns: &[ResultColumn],
     catalog: &Catalog,
     context: &Context,
 ) -> Result<(), Failure> {
+    buffer.clear();
     for (index, column) in columns.iter().enumerate() {
-        let value = row.get_ref(index)?;
+        let value = field(index)?;
         if let ValueRef::Null = value {
             buffer.extend_from_slice(&(-1i32).to_be_bytes());
             continue;

@@ -1,4 +1,4 @@
-//! How long a chain of operators may be.
+//! Sequences of tokens that the parser cannot handle.
 
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -9,6 +9,16 @@ use crate::{SqlError, SqlState};
 const LONGEST_CHAIN: usize = 6_000;
 
 pub(super) fn check(tokens: &[TokenWithSpan]) -> Result<(), SqlError> {
+    // The parser would take the second one for a column alias.
+    let is_string = |it: &TokenWithSpan| {
+        matches!(it.token, Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_))
+    };
+    if tokens.windows(2).any(|pair| pair.iter().all(is_string)) {
+        return Err(SqlError::not_supported(
+            "a string literal after another",
+            "Join them with ||.",
+        ));
+    }
     let mut chains = vec![0usize];
     for token in tokens {
         match token.token {

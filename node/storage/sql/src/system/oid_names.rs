@@ -1,10 +1,36 @@
 //! The text format of values that may contain OID aliases, such as `regclass`.
 
-use rusqlite::types::ValueRef;
+use rusqlite::types::{Value, ValueRef};
 
-use super::functions::name_shown;
+use super::functions::{name_shown, relation_oid};
+use crate::analyze::type_use;
+use crate::parse::parse_type;
 use crate::values::array::{self, ArrayValue};
 use crate::{Catalog, Context, PgType, SqlError, TypeUse, encode_text};
+
+/// Replaces the names that decoding has left in an OID alias, or in an array of them, by OIDs.
+pub(crate) fn resolve_names(
+    value: Value,
+    base: &PgType,
+    catalog: &Catalog,
+) -> Result<Value, SqlError> {
+    let Value::Text(text) = &value else { return Ok(value) };
+    match base {
+        PgType::Regclass => Ok(relation_oid(catalog, text)?.into()),
+        PgType::Regtype => Ok(type_use(&parse_type(text)?)?.base.oid().into()),
+        PgType::Array(element) if element.is_named_oid() => {
+            let mut array = ArrayValue::from_stored(text)?;
+            let items = array.items.drain(..).map(|item| resolve_names(item, element, catalog));
+            array.items = items.collect::<Result<_, _>>()?;
+            Ok(Value::Text(array.to_stored()))
+        }
+        _ if base.is_named_oid() => Err(SqlError::not_supported(
+            format!("a name as a parameter or array element of type {}", base.name()),
+            "Pass it as text, and cast that.",
+        )),
+        _ => Ok(value),
+    }
+}
 
 /// Like [`encode_text`], but writes each OID alias as the name of its object.
 pub(crate) fn encode_with_names(
@@ -20,9 +46,7 @@ pub(crate) fn encode_with_names(
         out.extend_from_slice(name.as_bytes());
         return Ok(());
     }
-    // Clients get numbers, which they can write back: the input of an array resolves no names.
     if let PgType::Array(element) = &data_type.base
-        && context.is_internal
         && element.is_named_oid()
         && let Ok(stored) = value.as_str()
     {

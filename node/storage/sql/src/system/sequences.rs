@@ -157,8 +157,11 @@ impl State {
     /// who write where it is further on.
     fn last_given(&self, given: Option<i64>) -> Option<i64> {
         let stored = self.is_called.then_some(self.last_value);
-        // One that goes round gives its values again anyway.
-        match (stored, given.filter(|_| !self.cycle)) {
+        // After `setval(..., false)`, the stored value comes next, also with a new increment.
+        let is_reached = |it: &i64| it.cmp(&self.last_value) != 0.cmp(&self.increment);
+        match (stored, given.filter(|it| self.is_called || is_reached(it))) {
+            // The values of a cycle have no order.
+            (_, Some(given)) if self.cycle => Some(given),
             (Some(stored), Some(given)) if self.increment > 0 => Some(stored.max(given)),
             (Some(stored), Some(given)) => Some(stored.min(given)),
             (stored, given) => stored.or(given),
@@ -209,7 +212,8 @@ fn set(
     }
     system.session.recorder.once()?;
     write(connection, sequence, value, is_called)?;
-    let last = is_called.then_some(value);
+    // Remembering the value before the next one keeps a rollback from moving the sequence back.
+    let last = if is_called { Some(value) } else { value.checked_sub(sequence.increment) };
     system.given.update(sequence.oid, system.catalog().version, |given| *given = last);
     if is_called {
         remember(system, &sequence.name, value);

@@ -197,7 +197,8 @@ fn collect(
             Token::Time(time) => fields.set_time(clock(time)?)?,
             Token::Date(date) => fields.date(date, context.order)?,
             Token::Offset(seconds) => {
-                if fields.time.is_none() && fields.moment.is_none() {
+                // JDBC sends a date as `2024-02-29 +01`.
+                if fields.time.is_none() && fields.moment.is_none() && !fields.has_date() {
                     return Err(Fault::Syntax);
                 }
                 // `UTC+3`, as in POSIX, is handled where zones are named.

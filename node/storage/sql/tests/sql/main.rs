@@ -65,6 +65,8 @@ cases! {
     oids_are_shown_as_names_as_postgresql_does "oids.txt";
     migrations_and_upserts_answer_as_postgresql_does "migrations.txt";
     subqueries_of_a_write_see_the_previous_rows "snapshots.txt";
+    foreign_keys_act_and_are_checked_as_in_postgresql "foreign_keys.txt";
+    dates_names_and_sequences_follow_postgresql "inputs.txt";
     stored_definitions_keep_their_meaning "definitions.txt";
     regular_expressions_choose_the_match_of_postgresql "patterns.txt";
     rows_survive_added_and_dropped_columns "columns.txt";

@@ -1,6 +1,7 @@
 //! A session as a server would have it, on a database in memory.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use rung_sql::{
     Context, Control, Executor, Formats, Kind, Parameters, ResultColumn, RowSink, SqlError, parse,
@@ -104,6 +105,10 @@ impl Session {
             rows,
         )?;
         self.context.remember_sequences(&complete.effects);
+        // Local settings include the modes of SET CONSTRAINTS.
+        for (name, value, _) in complete.effects.settings.into_iter().filter(|it| it.2) {
+            Arc::make_mut(&mut self.context.settings).insert(name, value);
+        }
         Ok(complete.tag)
     }
 
@@ -120,6 +125,9 @@ impl Session {
         let ends = matches!(control, Control::Commit { .. } | Control::Rollback { .. });
         if self.is_in_transaction || !ends {
             self.executor.connection().execute_batch(&sql).expect("control of a transaction");
+        }
+        if ends {
+            self.context.settings = Arc::default();
         }
         self.is_in_transaction = !ends;
         self.has_failed = false;

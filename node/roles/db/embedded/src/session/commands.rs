@@ -254,6 +254,10 @@ impl Session {
         } else if has_written || deferred && !self.transaction.read_only {
             let answer = self.write(self.call(statement, Arguments::default())).await?;
             return self.finished(answer);
+        } else if let Kind::Session(command) = statement.kind()
+            && let SessionCommand::SetConstraints { names, .. } = &**command
+        {
+            self.keep(&self.context.constraint_effects(names, deferred))?;
         }
         Ok(Outcome::Done { tag: "SET CONSTRAINTS".to_owned() })
     }

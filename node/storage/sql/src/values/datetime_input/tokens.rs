@@ -24,7 +24,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<Token<'_>>, Fault> {
     let mut tokens = Vec::with_capacity(4);
     let mut rest = text;
     loop {
-        rest = rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == ',');
+        rest = rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || ",\"{}".contains(c));
         let Some(first) = rest.bytes().next() else { return Ok(tokens) };
         if tokens.len() == MOST_TOKENS {
             return Err(Fault::Syntax);
