@@ -9,6 +9,7 @@ engine and on PostgreSQL, and compares the results.
 import datetime as dt
 import enum
 import ipaddress
+import itertools
 import os
 import re
 import socket
@@ -38,12 +39,19 @@ VALUES = [
     *[None, True, -7, 70_000, 2**63 - 1, 10**30, 2.5, 1e-7, float("inf"), float("nan")],
     *[Decimal("-12.50"), Decimal("1E+3"), Decimal("0E-8"), "", "12", "it's é", b"\0'\\\xff"],
     *[dt.date(2024, 2, 29), dt.date.min, dt.time.max, dt.time(1, 2, tzinfo=dt.UTC)],
-    *[dt.datetime.max, dt.datetime(1800, 1, 2, tzinfo=ZoneInfo("Europe/Oslo"))],  # noqa: DTZ901
+    *[dt.datetime.max, dt.datetime(1800, 1, 2, tzinfo=ZoneInfo("Europe/Oslo"))],
     *[dt.timedelta(days=400, microseconds=1), dt.timedelta(seconds=-1.5), uuid.UUID(int=1)],
     *[Json({"a": "é"}), Jsonb([1.0, None]), enum.Enum("Color", "RED").RED],
     *[[], [None], [1, None], [[1], [2**40]], ['a,"b', "NULL"], [Decimal("1.50")], [0.1], [b"\0"]],
     *[[uuid.UUID(int=1)], [dt.datetime(2024, 1, 2, tzinfo=dt.UTC)], [Jsonb({"a": 1})]],
     *[ipaddress.ip_address("10.0.0.1"), Range(1, 5)],
+]
+# Names where the statement expects an OID.
+NAMES = [
+    ("numbers", "SELECT nextval(%s)"),
+    ("missing", "SELECT nextval(%s)"),
+    (["t"], "SELECT max(relname) FROM pg_class WHERE oid = ANY(%s::regclass[])"),
+    ("integer", "SELECT max(typname) FROM pg_type WHERE oid = %s::regtype"),
 ]
 # NaN, and values of the types timetz, inet, xml and refcursor.
 UNSUPPORTED = r"^(nan|NaN)$|setObject 03:04\+|datetime\.time\(.*tzinfo|10\.0\.0\.1|SQLXML|REF_CURSOR"
@@ -71,14 +79,14 @@ def statements(placeholder):
 
 def with_psycopg(url):
     with psycopg.connect(url, options="-c TimeZone=America/St_Johns") as connection:
-        for value in VALUES:
-            for text in [*statements("%t"), *statements("%b")]:
-                try:
-                    result = f"= {connection.execute(text, [value]).fetchone()[0]}"
-                except psycopg.Error as error:
-                    result = f"error {error.sqlstate}"
-                connection.rollback()
-                yield repr(value), text, result
+        texts = [*statements("%t"), *statements("%b")]
+        for value, text in [*itertools.product(VALUES, texts), *NAMES]:
+            try:
+                result = f"= {connection.execute(text, [value]).fetchone()[0]}"
+            except psycopg.Error as error:
+                result = f"error {error.sqlstate}"
+            connection.rollback()
+            yield repr(value), text, result
 
 
 def run(*command):
@@ -100,8 +108,8 @@ def with_jdbc(url):
 
 def is_acceptable(value, text, expected, actual):
     """Whether the results are equal, or differ in a way that the manual lists."""
-    if re.search(UNSUPPORTED, value):
-        return actual.startswith("error") or actual == expected
+    if re.search(UNSUPPORTED, value) and actual.startswith("error"):
+        return True
     if expected.startswith("error") and actual.startswith("="):
         return any(expected == f"error {code}" and re.search(it, text) for code, it in LENIENT)
     return actual == expected or any({expected[6:], actual[6:]} <= it for it in SIMILAR_ERRORS)
@@ -117,7 +125,7 @@ def main():
         rung.ctl("db", "create", "shop")
         urls = f"postgres://shop@127.0.0.1:{port}/shop", rung.ctl("db", "url", "shop").strip()
         for url in urls:
-            execute(url, TABLE)
+            execute(url, TABLE, "CREATE SEQUENCE numbers")
         differences = 0
         for driver in with_jdbc, with_psycopg, with_node_postgres:
             results = list(zip(*map(driver, urls), strict=True))
