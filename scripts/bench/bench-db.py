@@ -12,10 +12,16 @@ and what loses.
 
 With --right rung-postgres, --pgbouncer also measures PgBouncer in front of the plain servers
 and in front of Rung's.
+
+  scripts/bench.sh db --parts locks --clients 16 --seconds 2 [--baseline DIR] [--modes ...]
+
+This measures the embedded engine on three machines, with few and with many conflicts. The loads
+with conflicts also run with 80 ms between the machines. DIR has another build of Rung.
 """
 
 import argparse
 import contextlib
+import itertools
 import os
 import re
 import resource
@@ -39,6 +45,7 @@ from db_contenders import (
     until,
 )
 from harness import BIN, record, require
+from headline import Row, table as markdown_table
 
 HALF_OF_50_MS = 25
 INTERACTIVE_CLIENTS = 32
@@ -48,6 +55,12 @@ UPDATE = r"""\set aid random(1, 100000 * :scale)
 \set delta random(-5000, 5000)
 UPDATE pgbench_accounts SET abalance = abalance + :delta WHERE aid = :aid;
 """
+
+COUNTER = "UPDATE pgbench_branches SET bbalance = bbalance + 1 WHERE bid = 1;\n"
+# The further modes of `--parts locks`.
+SCRIPTS = {"increments": UPDATE, "hot-counter": COUNTER, "hot-transaction": f"BEGIN;\n{COUNTER}COMMIT;\n"}
+CONTENDED = ["TPC-B-like", "hot-counter", "hot-transaction"]
+CONTENDED_ROUND_TRIP_MS = 80
 
 CONTENDERS = {"postgres": Postgres, "rung": Rung, "rung-postgres": RungPostgres}
 
@@ -174,7 +187,7 @@ def compare(options, title, nodes):
             poolers.append(PgBouncer(options, servers, 16432 + place))
             stack.callback(poolers[-1].end)
         tables = [Table(title, left.name, right.name)]
-        for mode in options.modes:
+        for mode in options.modes or MODES:
             for protocol in ("simple", "prepared"):
                 arguments = [*MODES[mode], "-M", protocol]
                 for clients in options.clients:
@@ -228,6 +241,57 @@ def compare_far(options):
     return table.loses
 
 
+def start_on_own_machines(options, stack, folder, kind, label):
+    """Two clusters of Rung cannot share addresses."""
+    machines = Machines(3, os.path.join(BIN, "packet-delay"), label)
+    stack.callback(machines.end)
+    server = kind(options, folder, 15432, 3, machines)
+    stack.callback(server.end)
+    fill(options, server)
+    return server
+
+
+def compare_locks(options):
+    """Prints Rung beside each other contender, and then the table for docs/benchmarks.md."""
+    require("iproute2", "iptables")
+    if os.geteuid() != 0 or not os.path.exists(os.path.join(BIN, "packet-delay")):
+        raise SystemExit(f"bench-db: --parts locks needs root, and packet-delay in {BIN}")
+    modes, results = options.modes or [*MODES, *SCRIPTS], {}
+    with tempfile.TemporaryDirectory(prefix="rung-bench-") as folder, contextlib.ExitStack() as stack:
+        os.chmod(folder, 0o755)
+        arguments = dict(MODES)
+        for mode, script in SCRIPTS.items():
+            arguments[mode] = ["-f", os.path.join(folder, f"{mode}.sql")]
+            with open(arguments[mode][1], "w", encoding="utf-8") as file:
+                file.write(script)
+        servers = [start_on_own_machines(options, stack, folder, it, it.__name__) for it in (Rung, Postgres)]
+        if options.baseline:
+            other = argparse.Namespace(**vars(options) | {"rung": options.baseline})
+            servers.append(start_on_own_machines(other, stack, folder, Rung, "baseline"))
+            servers[-1].name = "Rung, baseline"
+        contended = [mode for mode in modes if mode in CONTENDED]
+        for round_trip, selected in ((0, modes), (CONTENDED_ROUND_TRIP_MS, contended)):
+            for server in servers if round_trip and selected else ():
+                server.machines.delay(round_trip // 2)
+                until("packets are late", lambda it=server: it.machines.round_trip() > CONTENDED_ROUND_TRIP_MS - 1, 10)
+            for mode, clients in itertools.product(selected, options.clients):
+                label = f"{mode}, {round_trip} ms" + f", {clients} clients" * (len(options.clients) > 1)
+                note(f"measuring {label}")
+                results[label] = by_turns(options, servers, [*arguments[mode], "-M", "prepared"], clients)
+    loses, rows = [], []
+    for place, other in enumerate(servers[1:], 1):
+        table = Table(f"against {other.name}", other.name, "Rung")
+        for label, figures in results.items():
+            table.row(label, figures[place], figures[0])
+        loses += table.loses
+    for label, figures in results.items():
+        if all("rate" in it for it in figures):
+            rows.append(Row(f"{label}: per second", {it.name: own["rate"] for it, own in zip(servers, figures)}, False))
+            record(rows[-1].measurement, rows[-1].values)
+    say(f"\n{markdown_table(rows)}")
+    return loses
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--postgres", default="/usr/lib/postgresql/15/bin")
@@ -239,7 +303,8 @@ def main():
     parser.add_argument("--far-clients", type=int, default=1000)
     parser.add_argument("--far-transactions", type=int, default=30, help="of each client")
     parser.add_argument("--parts", default="one,three,far")
-    parser.add_argument("--modes", type=lambda text: text.split(","), default=list(MODES))
+    parser.add_argument("--modes", type=lambda text: text.split(","))
+    parser.add_argument("--baseline", help="another build of Rung, for --parts locks")
     parser.add_argument("--isolation", default="read committed")
     parser.add_argument("--left", choices=CONTENDERS, default="postgres")
     parser.add_argument("--right", choices=CONTENDERS, default="rung")
@@ -258,6 +323,7 @@ def main():
         "one": lambda: compare(options, "one node against one server", 1),
         "three": lambda: compare(options, "three nodes against a server with two standbys", 3),
         "far": lambda: compare_far(options),
+        "locks": lambda: compare_locks(options),
     }
     loses = []
     for part in options.parts.split(","):

@@ -67,8 +67,8 @@ def children(pid):
 class Machines:
     """Network namespaces, each with a cable of its own to a router that delays."""
 
-    def __init__(self, count, packet_delay):
-        self.prefix = f"rung-{os.getpid()}-bench-"
+    def __init__(self, count, packet_delay, label="bench"):
+        self.prefix = f"rung-{os.getpid()}-{label}-"
         self.packet_delay = packet_delay
         self.delaying = None
         self.count = count
@@ -152,7 +152,7 @@ class Postgres:
         for index in range(1, nodes):
             host = machines.address(0) if machines else "127.0.0.1"
             self.call(index, "pg_basebackup", "-h", host, "-p", str(port), "-U", "bench", "-R", "-X",
-                      "stream", "-D", self.data(index))
+                      "stream", "--checkpoint=fast", "-D", self.data(index))
             self.configure(index)
             self.start(index)
         if nodes > 1:

@@ -27,6 +27,7 @@ TABLES = {
     "lb": ["lb", "lb --remote --bodies 100B"],
     "crowd": ["crowd crowd --factors 10 --servers gunicorn"],
     "db": [PGBENCH, f"{PGBENCH} --right rung-postgres"],
+    "locks": ["db --parts locks --clients 16 --seconds 2"],
     "pool": ["pool --clients 1000 --transactions 6 --reset --parts tpcb-like select-only"],
     "failover": ["failover"],
     "cache": ["cache --seconds 1"],
