@@ -120,6 +120,16 @@ def variables():
         ctl(rung, "env rm shop QUEUE_URL")
         expect(urls(rung, "shop"), RUNG | own)
 
+        # This app finds its database in a settings file, and its import is rehearsed.
+        deploy(rung, "blog")
+        ctl(rung, "db create blog")
+        ctl(rung, "env set blog A=1")
+        deploy(rung, "blog")
+        assert "DATABASE_URL" not in urls(rung, "blog")
+        deploy(rung, "blog", "[db]")
+        deploy(rung, "blog")
+        expect(urls(rung, "blog")["DATABASE_URL"], "rung")
+
 
 def upgrade():
     release = Path(os.environ.get("RUNG_RELEASED", ROOT / "target/released"), RELEASE)

@@ -162,8 +162,8 @@ impl Attempt<'_> {
                             self.settle_legacy_stores(app);
                         }
                     }
-                    if reached.contains(&crate::state::store_variables::IMPLIED_QUEUE_FORMAT) {
-                        self.keep_implied_queues();
+                    if reached.contains(&crate::state::store_variables::FIXED_FORMAT) {
+                        self.fix_stores();
                     }
                     let message =
                         format!("raised the cluster format to {format}, which every node supports");

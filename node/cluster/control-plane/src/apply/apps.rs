@@ -7,6 +7,7 @@ use rung_proto::{Code, Failure, InstanceId, NodeId};
 use super::{Attempt, processes, refuse, runs};
 use crate::state::command::Command;
 use crate::state::regions::Regions;
+use crate::state::store_variables;
 use crate::state::{
     AppRecord, InstanceRecord, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord, Update,
 };
@@ -282,7 +283,9 @@ impl Attempt<'_> {
                 cache.scope = deployed.map_or(CacheScope::Cluster, |cache| cache.scope);
             }
         }
-        release.legacy_stores = crate::state::store_variables::inherited(name, state);
+        release.legacy_stores = store_variables::inherited(name, state);
+        let current = store_variables::current(name, state);
+        release.implicit_stores = store_variables::implicit(name, current, state);
         app.releases.insert(number, release);
         app.last_release = number;
         if state.format >= crate::state::release_history::FORMAT {

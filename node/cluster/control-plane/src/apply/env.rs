@@ -40,7 +40,11 @@ impl Attempt<'_> {
         sealed: &Sealed,
         names: &[String],
     ) -> Result<(), Failure> {
-        let app = self.app(name)?;
+        let mut app = self.app(name)?;
+        for release in app.releases.values_mut() {
+            let state = &self.machine.state;
+            release.implicit_stores = store_variables::implicit(name, Some(release), state);
+        }
         let env = self.new_env(&app, sealed, names);
         self.install_env(app, env);
         self.settle_legacy_stores(name);
@@ -72,11 +76,15 @@ impl Attempt<'_> {
         }
     }
 
-    /// See [`AppRecord::keep_implied_queue`].
-    pub(super) fn keep_implied_queues(&mut self) {
+    /// Records the stores that each release uses; see also [`AppRecord::keep_implied_queue`].
+    pub(super) fn fix_stores(&mut self) {
         for mut app in Vec::from_iter(self.machine.state.apps.values().cloned()) {
             let name = app.name.clone();
             app.keep_implied_queue();
+            let existing = store_variables::existing(&name, &self.machine.state);
+            for release in app.releases.values_mut() {
+                release.implicit_stores.get_or_insert_with(|| existing.clone());
+            }
             self.put_app(app);
             self.settle_legacy_stores(&name);
         }

@@ -532,6 +532,9 @@ impl Planner<'_> {
             let roles = Vec::from_iter(stores.chain(has_cache.then_some(rung_proto::Role::Cache)));
             for release in restored.releases.values_mut() {
                 release.settle_legacy_stores(&saved.env_names, &roles);
+                if self.state.format >= crate::state::store_variables::FIXED_FORMAT {
+                    release.implicit_stores.get_or_insert_with(|| roles.iter().copied().collect());
+                }
             }
         }
         let Some(existing) = self.existing().filter(|app| !app.releases.is_empty()) else {

@@ -6,7 +6,9 @@ use rung_proto::{Code, Failure, Role};
 use super::STEP_MS;
 use crate::state::command::Command;
 use crate::state::operation::{NewOperation, StepRecord, Work};
-use crate::state::store_variables::{Binding, DATABASE, STORES, Store, inherited};
+use crate::state::store_variables::{
+    Binding, DATABASE, STORES, Store, current, implicit, inherited,
+};
 use crate::state::{AppRecord, ReleaseRecord, State};
 
 /// Refuses a deploy that replaces the store of a running app, and adds warnings about the rest.
@@ -27,7 +29,7 @@ pub(super) fn check(
         _ => None,
     });
     let env = env.as_ref().unwrap_or(&app.env_names);
-    let current = app.current.and_then(|number| app.releases.get(&number));
+    let current = current(name, state);
     if let Change::SetEnv { unset, .. } = change
         && unset.iter().any(|it| DATABASE.variables.contains(&it.as_str()))
     {
@@ -68,6 +70,9 @@ pub(super) fn check(
             Binding::Implicit if was_bound == Some(false) && manifest.project.is_none() => {
                 Some(format!("{name} switches to Rung's {noun}; no data is copied"))
             }
+            Binding::Unbound if own.is_empty() && was_bound == Some(true) => {
+                Some(format!("{name} stops using Rung's {noun}; no data is copied"))
+            }
             _ if own.is_empty() => None,
             Binding::Declared => Some(format!("[{role}] overrides the app's own {names}")),
             Binding::Legacy => {
@@ -95,13 +100,16 @@ fn target_release(
     operation.initial.iter().chain(later).find_map(|command| match (change, command) {
         (_, Command::PutRelease { app, digest, size, manifest, .. }) => Some(ReleaseRecord {
             legacy_stores: inherited(app, state),
+            implicit_stores: implicit(app, current(app, state), state),
             ..ReleaseRecord::new(*digest, *size, (**manifest).clone(), 0)
         }),
         (Change::Rollback { .. }, Command::SetCurrent { app, release }) => {
             state.apps.get(app)?.releases.get(release).cloned()
         }
         (Change::SetEnv { .. }, Command::SetEnv { app, .. }) => {
-            state.apps.get(app).and_then(|app| app.releases.get(&app.current?)).cloned()
+            let release = current(app, state)?;
+            let implicit_stores = implicit(app, Some(release), state);
+            Some(ReleaseRecord { implicit_stores, ..release.clone() })
         }
         _ => None,
     })

@@ -62,6 +62,10 @@ pub struct ReleaseRecord {
     /// format 21. `None` until then; see [`crate::state::store_variables`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub legacy_stores: Option<BTreeSet<Role>>,
+    /// The stores that it uses without a section, if it sets none of their variables. They are
+    /// fixed at its deploy. `None` before format 22, when it used any store with the app's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub implicit_stores: Option<BTreeSet<Role>>,
     /// The static files that a purge has withdrawn, relative to `[static] dir`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub withdrawn: BTreeSet<String>,
@@ -86,6 +90,7 @@ impl ReleaseRecord {
             builds: BTreeMap::new(),
             format: None,
             legacy_stores: None,
+            implicit_stores: None,
             withdrawn: BTreeSet::new(),
         }
     }

@@ -21,6 +21,9 @@ pub(crate) const FORMAT: u32 = 21;
 /// The cluster format from which the queue that a worker implies overrides nothing.
 pub const IMPLIED_QUEUE_FORMAT: u32 = 22;
 
+/// The cluster format from which a release's stores are fixed at its deploy.
+pub(crate) const FIXED_FORMAT: u32 = 22;
+
 /// The stores that needed no section to override a variable before [`FORMAT`].
 const LEGACY_ROLES: [Role; 3] = [Role::Db, Role::Queue, Role::Cache];
 
@@ -62,7 +65,7 @@ pub const STORES: [Store; 5] = [
 pub enum Binding {
     /// The manifest has the store's section, or implies it and the app sets none of its variables.
     Declared,
-    /// The store exists, and the app sets none of its variables.
+    /// The release was deployed with the store, and the app sets none of its variables.
     Implicit,
     /// The store overrides the app's variables, as it did in an earlier format.
     Legacy,
@@ -88,7 +91,8 @@ impl Store {
             // A bucket's variables would redirect every AWS client of the app.
             () if role == Role::Files => Binding::Unbound,
             () if verifier(state, role, &manifest.name).is_none() => Binding::Unbound,
-            () if !has_own() => Binding::Implicit,
+            () if !has_own() && release.may_use(role) => Binding::Implicit,
+            () if !has_own() => Binding::Unbound,
             () if release.is_legacy_store(role) => Binding::Legacy,
             () => Binding::Unbound,
         }
@@ -151,6 +155,13 @@ impl Store {
 }
 
 impl ReleaseRecord {
+    /// A cache holds no data that a switch could hide, and a project's stores have host names.
+    fn may_use(&self, role: Role) -> bool {
+        role == Role::Cache
+            || self.manifest.project.is_some()
+            || self.implicit_stores.as_ref().is_none_or(|it| it.contains(&role))
+    }
+
     fn is_legacy_store(&self, role: Role) -> bool {
         self.legacy_stores.as_ref().map_or(LEGACY_ROLES.contains(&role), |it| it.contains(&role))
     }
@@ -178,11 +189,38 @@ impl AppRecord {
     }
 }
 
+pub(crate) fn current<'a>(app: &str, state: &'a State) -> Option<&'a ReleaseRecord> {
+    state.apps.get(app).and_then(|app| app.releases.get(&app.current?))
+}
+
 /// The legacy stores that the next release of an app starts with.
 pub(crate) fn inherited(app: &str, state: &State) -> Option<BTreeSet<Role>> {
-    let current = state.apps.get(app).and_then(|app| app.releases.get(&app.current?));
-    let stores = current.map_or(Some(BTreeSet::new()), |it| it.legacy_stores.clone());
+    let stores = current(app, state).map_or(Some(BTreeSet::new()), |it| it.legacy_stores.clone());
     stores.filter(|_| state.format >= FORMAT)
+}
+
+/// The kinds of store that exist with an app's name.
+pub(crate) fn existing(app: &str, state: &State) -> BTreeSet<Role> {
+    STORES.iter().map(|it| it.role).filter(|role| verifier(state, *role, app).is_some()).collect()
+}
+
+/// The implicit stores that follow those of `release` at a deploy or a change of variables. A
+/// running app gains a store only by its section, or in place of its own variables, because a
+/// store with its name may be the rehearsal of an import.
+pub(crate) fn implicit(
+    app: &str,
+    release: Option<&ReleaseRecord>,
+    state: &State,
+) -> Option<BTreeSet<Role>> {
+    let is_usable = |store: &&Store| {
+        release.zip(state.apps.get(app)).is_none_or(|(release, app)| {
+            release.manifest.uses(store.role)
+                || release.may_use(store.role)
+                || !store.own_variables(&release.manifest, &app.env_names).is_empty()
+        })
+    };
+    let usable = BTreeSet::from_iter(STORES.iter().filter(is_usable).map(|it| it.role));
+    (state.format >= FIXED_FORMAT).then(|| &usable & &existing(app, state))
 }
 
 /// A warning for `ctl doctor` about each legacy store.
@@ -265,6 +303,42 @@ mod tests {
             }
             let (state, app) = (&machine.state, &machine.state.apps["shop"]);
             assert_eq!(STORES[1].binding(&app.releases[&1], &app.env_names, state), expected);
+        }
+    }
+
+    #[test]
+    fn a_running_app_gains_a_database_only_by_its_section() {
+        let deploy = |number: u32, sections: &str| {
+            let mut put = put_release("shop", number, 0);
+            let Command::PutRelease { manifest, .. } = &mut put else { unreachable!() };
+            let text = format!("name = 'shop'\n[worker.mail]\ncommand = 'x'\n{sections}");
+            manifest.db = rung_bundle::parse_manifest(&text).unwrap().db;
+            vec![put, Command::SetCurrent { app: app(), release: number }]
+        };
+        let change = DatabaseCommand::Create { verifier: String::new(), kind: StoreKind::Database };
+        let create = vec![Command::Database { database: app(), change }];
+        let raise = vec![Command::SetFormat { format: FIXED_FORMAT }];
+        let (first, second, section) = (deploy(1, ""), deploy(2, ""), deploy(1, "[db]"));
+        for (case, (steps, expected)) in [
+            (vec![&raise, &first, &create], Binding::Unbound),
+            (vec![&raise, &first, &create, &second], Binding::Unbound),
+            (vec![&first, &raise, &create, &second], Binding::Unbound),
+            (vec![&raise, &create, &first, &second], Binding::Implicit),
+            (vec![&raise, &section, &create, &second], Binding::Implicit),
+            (vec![&first, &create, &raise], Binding::Implicit),
+            (vec![&first, &create, &raise, &second], Binding::Implicit),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let mut machine = cluster(&["east"]);
+            machine.state.format = FORMAT;
+            for command in steps.into_iter().flatten() {
+                machine.done(command.clone());
+            }
+            let (state, app) = (&machine.state, &machine.state.apps["shop"]);
+            let release = &app.releases[&app.current.unwrap()];
+            assert_eq!(DATABASE.binding(release, &app.env_names, state), expected, "case {case}");
         }
     }
 
