@@ -155,6 +155,25 @@ class Redis(RedisFixture):
         old.config_set("maxmemory", 1)
         self.assertRegex(self.ctl(f"redis cp shop {url}", 5)[1], "the copy stopped.*OOM.*maxmemory")
 
+    def test_a_destination_that_evicts_keys_fails_the_copy(self):
+        new, url = self.server("--maxmemory 6mb --maxmemory-policy volatile-lru")
+        fill(self.store, 10_000, size=1000)
+        self.assertRegex(self.ctl(f"redis cp shop {url}", 5)[1], r"evicted \d+ keys.*maxmemory")
+        # Earlier evictions do not count.
+        new.config_set("maxmemory", "60mb")
+        self.assertEqual(self.copy(f"shop {url} --replace"), (10_000, 0))
+        self.assertEqual(new.dbsize(), 10_000)
+
+    def test_a_certificate_that_names_no_host_needs_the_flag(self):
+        request = "openssl req -x509 -newkey rsa:2048 -nodes -keyout any.key -out any.crt -subj /CN=instance"
+        subprocess.run(request.split(), cwd=self.folder, check=True, capture_output=True)
+        port = next(PORTS)
+        old, _ = self.server(f"--tls-port {port} --tls-cert-file any.crt --tls-key-file any.key --tls-auth-clients no")
+        fill(old, 10)
+        arguments = f"rediss://:{PASSWORD}@{self.host}:{port} shop"
+        self.assertIn("--insecure", self.ctl(f"redis cp {arguments} --ca any.crt", 6)[1])
+        self.assertEqual(self.copy(f"{arguments} --insecure"), (10, 0))
+
     def test_tls_and_passwords(self):
         request = "openssl req -x509 -newkey ed25519 -nodes -keyout tls.key -out tls.crt -subj /CN=old"
         extensions = f"-addext subjectAltName=IP:{self.host} -addext basicConstraints=CA:FALSE"
@@ -166,6 +185,8 @@ class Redis(RedisFixture):
         line = f"redis cp rediss://default@{self.host}:{port} shop --password-file password"
         self.assertIn("certificate", self.ctl(line, 6)[1])
         self.assertEqual(self.ctl(line, SSL_CERT_FILE="tls.crt")[0]["copied"], 3000)
+        self.assertEqual(self.ctl(f"{line} --ca tls.crt --replace")[0]["copied"], 3000)
+        self.assertIn("CA file", self.ctl(f"{line} --ca password", 2)[1])
         self.assertIn("WRONGPASS", self.ctl(f"redis cp {url.replace(PASSWORD, PASSWORD * 2)} shop", 5)[1])
         self.ctl(f"redis cp {url}?x shop", 2)
 

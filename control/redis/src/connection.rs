@@ -5,13 +5,12 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use rung_outbound::{Connector, Environment, Trust};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::reply::{Parser, Reply};
-use crate::{Cause, Error, Url};
+use crate::{Cause, Error, Url, Verification};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time in which no byte moves.
@@ -45,6 +44,7 @@ pub struct ServerInfo {
     /// The number of keys in each database that has any.
     pub keys: BTreeMap<u32, u64>,
     pub is_cluster: bool,
+    evicted_keys: u64,
 }
 
 pub struct Connection {
@@ -65,19 +65,18 @@ impl Connection {
         Self { name: name.to_owned(), reader, writer, parser, input, output }
     }
 
-    pub async fn open(name: &str, url: &Url) -> Result<Self, Error> {
+    pub async fn open(name: &str, url: &Url, tls: Verification<'_>) -> Result<Self, Error> {
         let connect = Box::pin(async {
             let stream = TcpStream::connect((url.host.as_str(), url.port)).await?;
             stream.set_nodelay(true)?;
             if !url.is_tls {
                 return Ok(Self::new(name, stream));
             }
-            let tls = Connector::new(Trust::System, &Environment::of_process());
-            let stream = tls.map_err(io::Error::other)?.handshake(&url.host, stream).await;
-            stream.map(|stream| Self::new(name, stream)).map_err(io::Error::other)
+            Ok(Self::new(name, tls.handshake(&url.host, stream).await?))
         });
-        let result = timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
-        result.map_err(|error| Error { server: name.to_owned(), cause: error.into() })
+        let result = timeout(CONNECT_TIMEOUT, connect).await;
+        let result = result.unwrap_or_else(|it| Err(Cause::Network(it.into())));
+        result.map_err(|cause| Error { server: name.to_owned(), cause })
     }
 
     pub async fn log_in(&mut self, url: &Url) -> Result<ServerInfo, Error> {
@@ -87,6 +86,19 @@ impl Connection {
             ([], password) | (password, []) => _ = self.call(&[b"AUTH", password]).await?,
             (user, password) => _ = self.call(&[b"AUTH", user, password]).await?,
         }
+        self.info().await
+    }
+
+    /// Fails if the server has evicted keys since it reported `before`. Its policy frees memory
+    /// for each write, so no command of the copy fails.
+    pub async fn check_evictions(&mut self, before: &ServerInfo) -> Result<(), Error> {
+        match self.info().await?.evicted_keys.saturating_sub(before.evicted_keys) {
+            0 => Ok(()),
+            count => Err(self.error(Cause::Evicted(count))),
+        }
+    }
+
+    async fn info(&mut self) -> Result<ServerInfo, Error> {
         let info = self.call(&[b"INFO"]).await?;
         let info = String::from_utf8_lossy(info.bytes().unwrap_or_default());
         let (_, keyspace) = self.require(info.split_once("# Keyspace"))?;
@@ -94,7 +106,12 @@ impl Connection {
             let (database, counts) = line.strip_prefix("db")?.split_once(":keys=")?;
             Some((database.parse().ok()?, counts.split(',').next()?.parse().ok()?))
         });
-        Ok(ServerInfo { keys: keys.collect(), is_cluster: info.contains("cluster_enabled:1") })
+        let evicted = info.lines().find_map(|it| it.strip_prefix("evicted_keys:")?.parse().ok());
+        Ok(ServerInfo {
+            keys: keys.collect(),
+            is_cluster: info.contains("cluster_enabled:1"),
+            evicted_keys: evicted.unwrap_or_default(),
+        })
     }
 
     pub async fn select(&mut self, database: u32) -> Result<(), Error> {

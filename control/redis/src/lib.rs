@@ -6,11 +6,13 @@ mod connection;
 mod copy;
 mod rebuild;
 mod reply;
+mod tls;
 mod url;
 
 pub use self::connection::{Connection, ServerInfo};
 pub use self::copy::{Outcome, copy_database};
 pub use self::reply::parse_any;
+pub use self::tls::Verification;
 pub use self::url::Url;
 
 /// A failure that stops the copy.
@@ -28,6 +30,12 @@ pub enum Cause {
     Network(#[from] std::io::Error),
     #[error("the response is too large, or not that of a Redis server")]
     Protocol,
+    #[error("the TLS handshake failed: {0}")]
+    Tls(std::io::Error),
+    #[error("the CA file cannot be used: {0}")]
+    Ca(#[from] rung_outbound::TrustError),
+    #[error("it evicted {0} keys during the copy")]
+    Evicted(u64),
     /// An error reply.
     #[error("{0}")]
     Rejected(String),

@@ -66,6 +66,12 @@ pub struct RedisCopyArguments {
     /// Read the URL's password from this file, or from standard input with -
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+    /// Also trust the CA certificates in this file for a rediss:// URL
+    #[arg(long, value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+    /// Do not verify the certificate of a rediss:// URL, as Heroku's Redis requires
+    #[arg(long, conflicts_with = "ca")]
+    pub insecure: bool,
     /// Connect and count the keys without copying them; exit 3 if there are any
     #[arg(long)]
     pub dry_run: bool,

@@ -5,7 +5,9 @@ use std::cell::RefCell;
 use rung_api::endpoints::{GetRedisUrl, OpenTunnel};
 use rung_api::{RedisUrl, TUNNEL_PROTOCOL};
 use rung_proto::{Code, Failure};
-use rung_redis_copy::{Cause, Connection, Error, Outcome, ServerInfo, Url, copy_database};
+use rung_redis_copy::{
+    Cause, Connection, Error, Outcome, ServerInfo, Url, Verification, copy_database,
+};
 use serde::Serialize;
 
 use crate::args::RedisCopyArguments;
@@ -86,8 +88,9 @@ pub async fn run(
     if (from.is_some() && to.is_some()) || args.source == args.destination {
         return Err(Failure::new(Code::Usage, "expected an app and a URL, or two different apps"));
     }
-    let (mut source, source_info) = connect(client, &args.source, from).await?;
-    let (mut destination, destination_info) = connect(client, &args.destination, to).await?;
+    let tls = if args.insecure { Verification::Skip } else { Verification::Ca(args.ca.as_deref()) };
+    let (mut source, source_info) = connect(client, &args.source, from, tls).await?;
+    let (mut destination, destination_info) = connect(client, &args.destination, to, tls).await?;
     let databases = plan(screen, &source_info, &destination_info, &args.databases);
     for Database { from, to, .. } in &databases {
         source.select(*from).await.and(destination.select(*to).await).map_err(failure)?;
@@ -105,7 +108,7 @@ pub async fn run(
             let observe = |key: &[u8], it| summary.borrow_mut().add(screen, from, key, it);
             copy_database(&mut source, &mut destination, args.replace, &observe).await?;
         }
-        Ok(())
+        destination.check_evictions(&destination_info).await
     };
     meter::show(screen, work, || summary.borrow().counts()).await.map_err(|error| {
         let (failure, keys) = (failure(error), counted(summary.borrow().copied, "key"));
@@ -174,6 +177,7 @@ async fn connect(
     client: &Client,
     location: &str,
     outside: Option<Url>,
+    tls: Verification<'_>,
 ) -> Result<(Connection, ServerInfo), Failure> {
     let needs_tunnel = outside.is_none() && client.is_remote();
     let (name, url) = if let Some(url) = outside {
@@ -186,7 +190,7 @@ async fn connect(
         let tunnel = OpenTunnel::new(rung_proto::Role::Redis, location);
         Connection::new(&name, client.upgrade(tunnel, TUNNEL_PROTOCOL).await?)
     } else {
-        Connection::open(&name, &url).await.map_err(failure)?
+        Connection::open(&name, &url, tls).await.map_err(failure)?
     };
     let info = connection.log_in(&url).await.map_err(failure)?;
     Ok((connection, info))
@@ -195,6 +199,12 @@ async fn connect(
 fn failure(error: Error) -> Failure {
     let (code, next) = match &error.cause {
         Cause::Rejected(message) => (Code::Precondition, remedy(message)),
+        Cause::Evicted(_) => (Code::Precondition, "raise the destination's maxmemory"),
+        Cause::Ca(_) => (Code::Usage, "pass a file with PEM certificates to --ca"),
+        Cause::Tls(_) => (
+            Code::Unreachable,
+            "name the server's CA with --ca FILE, or skip verification with --insecure",
+        ),
         _ => (Code::Unreachable, "check the server and its URL; TLS needs rediss://"),
     };
     Failure::new(code, "nothing was copied").because(error).next(next)
