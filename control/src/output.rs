@@ -78,7 +78,7 @@ pub struct Screen {
     prints_data: bool,
 }
 
-/// The widest table that is not asked to be wide.
+/// The width of a table in a pipe, or on a narrower terminal.
 const COLUMNS: usize = 80;
 
 impl Screen {
@@ -190,7 +190,8 @@ impl Screen {
 
     /// The columns that a table has, if it is bounded.
     pub fn columns(&self) -> Option<usize> {
-        (!self.is_wide()).then_some(COLUMNS)
+        let terminal = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |it| it.ws_col);
+        (!self.is_wide()).then_some(COLUMNS.max(terminal.into()))
     }
 
     pub fn table(&self, table: &Table) -> String {
