@@ -119,6 +119,11 @@ impl Relay {
             end = when_woken(self.last_moment(ends, leaves)) => end,
         };
         self.spared.end();
+        if !matches!(end, End::Moves | End::Idle) {
+            let mut memory = self.memory();
+            memory.time_abandoned();
+            self.spared.count(&mut memory);
+        }
         if end == End::Moves {
             let mut again = self.memory().move_on();
             again.extend_from_slice(said);

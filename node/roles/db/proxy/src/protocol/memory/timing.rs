@@ -52,6 +52,14 @@ impl Memory {
         }
     }
 
+    /// Times the outstanding request of a session that has ended. The slowest requests end this
+    /// way, because their clients time out.
+    pub fn time_abandoned(&mut self) {
+        let Some(oldest) = self.asked.front_mut() else { return };
+        let texts = std::mem::take(&mut oldest.texts);
+        self.time_response(&mut Request { texts, has_failed: true, ..Request::default() });
+    }
+
     pub(super) fn time_response(&mut self, request: &mut Request) {
         let Timing { threshold: Some(threshold), since: Some(since), slow } = &mut self.timing
         else {
