@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 
+use rung_api::endpoints::ListUnsupported;
 use rung_api::{Change, ReleaseSource};
 use rung_bundle::manifest::{FILE_NAME, PlannedMount};
 use rung_bundle::{Build, Limits, Packed};
@@ -104,11 +105,22 @@ async fn deploy_app(
     ))
     .await?;
     let deploy = supersede::run(screen, client, &packed.manifest.name, request, &options);
-    let exit = closed_ports::warn_during(screen, client, Box::pin(deploy)).await?;
+    let exit = closed_ports::warn_during(screen, client, Box::pin(deploy)).await;
+    if !options.dry_run {
+        Box::pin(warn_of_unsupported_sql(screen, client, &packed.manifest.name)).await;
+    }
+    let exit = exit?;
     if matches!(exit, Exit::Done) && !options.dry_run && !packed.manifest.workers.is_empty() {
         Box::pin(backlogs::warn(screen, client, &packed.manifest.name)).await;
     }
     Ok(exit)
+}
+
+/// The deploy has ended, so a failure of this check is ignored.
+async fn warn_of_unsupported_sql(screen: &Screen, client: &Client, app: &str) {
+    for finding in client.fetch(ListUnsupported::new(app)).await.unwrap_or_default() {
+        screen.note(&format!("warning: {}\n  {}", clean(&finding.message), clean(&finding.next)));
+    }
 }
 
 fn read_variables(screen: &Screen, path: &Path) -> Result<BTreeMap<String, String>, Failure> {

@@ -114,6 +114,9 @@ pub struct DatabaseTop {
     /// Their age is the time for which they were seen to hold the write lock.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub past_blockers: Vec<super::SqlSession>,
+    /// The statements that the embedded engine has refused lately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsupported: Vec<super::UnsupportedStatement>,
     /// The number of open connections of each user.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub clients: std::collections::BTreeMap<String, usize>,

@@ -106,7 +106,7 @@ pub use releases::{
 pub use routes::{ClientTop, RouteOrder, RouteTop, TrafficTop};
 pub use scaling::Scaling;
 pub use secondaries::{Secondary, SecondaryChange, TsigAlgorithm, TsigSecret};
-pub use sessions::{SqlSession, TerminateRequest};
+pub use sessions::{SqlSession, TerminateRequest, UnsupportedStatement};
 pub use shards::{
     AdvisedStatement, HotShardKey, HotShardKeys, KeyPlace, KeyRequest, RefusedStatement,
     ShardAdvice, ShardChange, ShardInfo, ShardProposal, ShardRehearsal, Shards, StatementFate,

@@ -1,6 +1,23 @@
-//! Database sessions that block others or run for long.
+//! Database sessions that block others, run for long or send unsupported SQL.
 
 use serde::{Deserialize, Serialize};
+
+/// A statement that the embedded engine does not support, as one node has seen it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnsupportedStatement {
+    pub database: String,
+    /// With `?` for constants.
+    pub text: String,
+    /// The message of its error.
+    pub reason: String,
+    /// When it was last refused.
+    pub at_ms: u64,
+}
+
+impl UnsupportedStatement {
+    /// The first format in which nodes report them.
+    pub const FORMAT: u32 = 22;
+}
 
 /// A session with an open transaction or a running statement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

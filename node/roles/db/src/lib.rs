@@ -11,6 +11,7 @@ mod unfinished;
 
 pub use engines::Engines;
 pub use rung_db_embedded::{HotKey, Kept, Operator, ShardKeeper, parse_link};
+pub use rung_db_wire::statistics::Unsupported;
 pub use rung_db_wire::{FurtherLogin, FurtherLogins, Limits, ServerConfig, ServerTls, UserRecord};
 pub use rung_scram::ScramVerifier;
 pub use server::{Server, ServerError};

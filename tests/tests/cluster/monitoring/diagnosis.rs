@@ -90,6 +90,51 @@ fn blockers_are_named_and_terminated_on_both_engines() {
 
 // test: slice
 #[test]
+fn a_query_whose_client_left_is_listed_as_slow() {
+    let cluster = Cluster::builder().nodes(1).start();
+    for (engine, database, slow) in [
+        ("postgres", "large", "SELECT pg_sleep(60)"),
+        (
+            "embedded",
+            "small",
+            "SELECT sum(a % b) FROM generate_series(1, 100000) a, generate_series(1, 100000) b",
+        ),
+    ] {
+        cluster.create_database_on(engine, database, 0);
+        let runtime = Runtime::new().unwrap();
+        let session = runtime.block_on(cluster.doors("n1", database).write.connect()).unwrap();
+        runtime.spawn(async move { session.client.simple_query(slow).await });
+        eventually("the query is listed as running", SOON, || {
+            top(&cluster).sessions.iter().any(|it| it.database == database && it.age_ms > 1000)
+        });
+        drop(runtime);
+        eventually("the query is listed as slow", SOON, || {
+            top(&cluster).slow.iter().any(|it| it.database == database && it.took_ms > 1000.0)
+        });
+    }
+}
+
+// test: slice
+#[test]
+fn a_deploy_and_the_doctor_name_the_sql_that_a_worker_cannot_run() {
+    let mut cluster = Cluster::builder().nodes(3).start();
+    for (lock, is_refused) in [("FOR UPDATE", false), ("FOR UPDATE SKIP LOCKED", true)] {
+        let web = format!(
+            "[db]\n[worker.jobs]\ncommand = '''while :; do psql $DATABASE_URL -qc \
+             'CREATE TABLE IF NOT EXISTS jobs (id text)' -c \
+             \"SELECT id FROM jobs WHERE id = '{SECRET}' {lock}\"; sleep 0.2; done'''"
+        );
+        let folder = cluster.hello(&Hello { instances: 1, web: web.leak(), ..Hello::default() });
+        for run in [cluster.deploy(&folder).expect(0), cluster.ctl(&["doctor"])] {
+            assert_eq!(run.says("SKIP LOCKED is not supported"), is_refused, "{run}");
+            assert_eq!(run.says("`ctl db move-engine hello --to postgres`"), is_refused, "{run}");
+            assert!(!run.says(SECRET), "{run}");
+        }
+    }
+}
+
+// test: slice
+#[test]
 fn new_stores_fail_over_at_once_and_the_changes_are_named() {
     let mut cluster = Cluster::builder().nodes(3).start();
     let web = "[db]\nengine = 'postgres'\n[redis]";

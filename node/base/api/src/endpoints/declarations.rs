@@ -183,6 +183,9 @@ declare! {
         /// The current values of an app's `[metrics]`.
         ListAppMetrics(database): () => Vec<AppMetric> =
             get("databases/{database}/metrics", Inspect);
+        /// The findings about statements that the embedded engine has refused.
+        ListUnsupported(database): () => Vec<Finding> =
+            get("databases/{database}/unsupported", Operate);
         /// Terminates a session.
         TerminateSession(database): TerminateRequest => SqlSession =
             long_post("databases/{database}/terminate", Admin)

@@ -103,6 +103,7 @@ fn database_top() -> DatabaseTop {
         replica_reads: Vec::new(),
         sessions: Vec::new(),
         clients: Default::default(),
+        unsupported: Vec::new(),
         past_blockers: Vec::new(),
         nodes: vec![node],
         statements: vec![statement],

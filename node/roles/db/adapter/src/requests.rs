@@ -49,6 +49,9 @@ pub async fn answer(role: &DbRole, request: RoleRequest) -> Result<Bytes, Failur
             respond(&it, &Box::pin(settings::list(replicas, &it.database)).await?)
         }
         DbApi::ListAppMetrics(it) => respond(&it, &app_metrics::now(role, &it.database).await),
+        DbApi::ListUnsupported(it) => {
+            respond(&it, &Box::pin(crate::session_findings::of_deploy(role, &it.database)).await)
+        }
         DbApi::TerminateSession(it) => {
             respond(&it, &Box::pin(terminate::run(role, &it.database, request.body(&it)?)).await?)
         }
@@ -164,7 +167,7 @@ fn refuse_servers(role: &DbRole, request: &RoleRequest) -> Result<(), Failure> {
     }
     let is_there = ["url", "metrics", "settings", "shards", "backup", "restore", "restore-archive"]
         .contains(&what)
-        || ["terminate", "import", "roles", "restore-with-roles"].contains(&what);
+        || ["terminate", "import", "roles", "restore-with-roles", "unsupported"].contains(&what);
     let (Some(database), false) = (state.database(name), is_there) else { return Ok(()) };
     let next = "`ctl help db` lists the commands";
     postgres::refuse(database, &format!("no `ctl db {what}` in this version of Rung"), next)

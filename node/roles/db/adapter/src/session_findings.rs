@@ -1,11 +1,13 @@
-//! What `ctl doctor` reports about blockers, long transactions and slow statements.
+//! What `ctl doctor` reports about blockers, long transactions, and slow or refused statements.
 //!
 //! Redaction for operators relies on the form of these messages: the fourth word is the database,
 //! and whatever its clients chose follows the first colon.
 
-use rung_api::{Finding, Severity, SlowStatement, SqlSession};
+use std::collections::BTreeSet;
+
+use rung_api::{DatabaseTop, Finding, Severity, SlowStatement, SqlSession};
 use rung_control_plane::View;
-use rung_control_plane::state::StoreKind;
+use rung_control_plane::state::{State, StoreKind};
 use rung_host::finding;
 use rung_host::machine::clock::now_ms;
 
@@ -15,6 +17,8 @@ use crate::{DbRole, top};
 const MAX_FINDINGS: usize = 3;
 const LONG_TRANSACTION_MS: u64 = 60_000;
 const SLOW_WINDOW_MS: u64 = 300_000;
+/// It covers a nightly job.
+const UNSUPPORTED_WINDOW_MS: u64 = 25 * 3_600_000;
 /// Fewer slow statements within the window are only a note.
 const MANY_SLOW: usize = 10;
 
@@ -31,10 +35,44 @@ pub async fn findings(role: &DbRole) -> Vec<Finding> {
         if store.kind == StoreKind::Database {
             let past = top.past_blockers.iter().filter(|it| it.database == *name);
             findings.extend(past.take(MAX_FINDINGS).map(past_blocker));
+            findings.extend(unsupported(name, &top, &state));
         }
         findings.extend(slow_statements(name, &top.slow));
     }
     findings
+}
+
+/// The findings that `ctl deploy` shows.
+pub async fn of_deploy(role: &DbRole, database: &str) -> Vec<Finding> {
+    let state = role.host.control.state();
+    if state.database(database).is_none_or(|it| it.kind != StoreKind::Database) {
+        return Vec::new();
+    }
+    unsupported(database, &top::gather(role, 0).await, &state)
+}
+
+/// The statements that an embedded database has refused since its app's release was deployed.
+/// Workers and cron jobs often survive such errors, so nothing else shows them.
+fn unsupported(database: &str, top: &DatabaseTop, state: &State) -> Vec<Finding> {
+    let release = state.apps.get(database).and_then(|app| app.releases.get(&app.current?));
+    let (now_ms, deployed_ms) = (now_ms(), release.map_or(0, |it| it.created_ms));
+    let since_ms = now_ms.saturating_sub(UNSUPPORTED_WINDOW_MS).max(deployed_ms);
+    let next = format!(
+        "change the statement, or run `ctl db move-engine {database} --to postgres` to move the \
+         database to PostgreSQL"
+    );
+    let mut reasons = BTreeSet::new();
+    let recent =
+        top.unsupported.iter().filter(|it| it.database == database && it.at_ms >= since_ms);
+    let findings = recent.filter(|it| reasons.insert(&it.reason)).map(|it| {
+        let seconds = now_ms.saturating_sub(it.at_ms) / 1000;
+        let message = format!(
+            "a statement of {database} was refused by the embedded engine {seconds} s ago: {}, in {}",
+            it.reason, it.text
+        );
+        finding(Severity::Warning, "statements", message, &next).of_store(database)
+    });
+    findings.take(MAX_FINDINGS).collect()
 }
 
 /// The blockers that live nodes have published.

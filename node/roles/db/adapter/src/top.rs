@@ -5,9 +5,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_api::{DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop};
+use rung_api::{
+    DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop,
+    UnsupportedStatement,
+};
 use rung_control_plane::state::DatabaseRecord;
-use rung_db::Server;
+use rung_db::{Server, Unsupported};
 use rung_host::cluster::protocol::service;
 use rung_postgres_replicas::statements;
 use rung_proto::{NodeId, encoding};
@@ -99,6 +102,17 @@ fn counted(role: &DbRole, most: usize) -> DatabaseTop {
                 executed_on: slow.executed_on.map_or_else(name, |other| state.node_name(other)),
             })
             .collect(),
+        unsupported: statistics
+            .unsupported()
+            .into_iter()
+            .filter(|_| state.format >= UnsupportedStatement::FORMAT)
+            .map(|Unsupported { database, text, reason, at }| UnsupportedStatement {
+                database,
+                text,
+                reason,
+                at_ms: at_ms(at),
+            })
+            .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
         replica_reads: server.proxy.replica_reads(role.host.name()),
         clients: match state.format >= CLIENTS_FORMAT {
@@ -140,6 +154,7 @@ pub async fn gather(role: &DbRole, most: usize) -> DatabaseTop {
             *all.clients.entry(user).or_default() += count;
         }
         all.hot.extend(answer.hot);
+        all.unsupported.extend(answer.unsupported);
         all.replica_reads.extend(answer.replica_reads);
     }
     all.nodes.sort_by(|a, b| a.node.cmp(&b.node));
@@ -148,6 +163,7 @@ pub async fn gather(role: &DbRole, most: usize) -> DatabaseTop {
     all.sessions.sort_by_key(|it| Reverse((it.blocked, it.age_ms)));
     all.past_blockers.sort_by_key(|it| Reverse(it.age_ms));
     all.slow.sort_by_key(|slow| slow.at_ms);
+    all.unsupported.sort_by_key(|it| Reverse(it.at_ms));
     all
 }
 

@@ -14,6 +14,8 @@ use rung_proto::trace::{self, TraceId};
 const MAX_STATEMENTS: usize = 1000;
 /// Slow statements that are remembered.
 const MAX_SLOW: usize = 100;
+/// Unsupported statements that are retained, for each database.
+const MAX_UNSUPPORTED: usize = 10;
 /// Bytes of a statement's text that are kept.
 const MAX_TEXT: usize = 500;
 
@@ -124,6 +126,16 @@ pub struct SlowStatement {
     pub executed_on: Option<NodeId>,
 }
 
+/// A statement that the embedded engine has refused as unsupported.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Unsupported {
+    pub database: String,
+    /// With `?` for constants.
+    pub text: String,
+    pub reason: String,
+    pub at: SystemTime,
+}
+
 /// What a node counts. Shared by all its connections.
 #[derive(Debug)]
 pub struct Statistics {
@@ -131,6 +143,8 @@ pub struct Statistics {
     /// By the hash of their texts without constants.
     statements: Mutex<HashMap<u64, StatementStatistics>>,
     slow: Mutex<VecDeque<SlowStatement>>,
+    /// The latest first.
+    unsupported: Mutex<VecDeque<Unsupported>>,
     /// None where no statement is logged.
     pub slow_from: Option<Duration>,
 }
@@ -146,6 +160,7 @@ impl Statistics {
             counters: Atomics::default(),
             statements: Mutex::default(),
             slow: Mutex::default(),
+            unsupported: Mutex::default(),
             slow_from,
         }
     }
@@ -246,6 +261,23 @@ impl Statistics {
         };
         new.add(took, failed);
         statements.insert(ended.hash, new);
+    }
+
+    /// Records a refused statement, which replaces an earlier one with the same reason.
+    pub fn refuse(&self, database: &str, text: &str, reason: &str) {
+        let (text, reason) = (normal_form(text), cut(reason, MAX_TEXT).to_owned());
+        let (mut all, mut retained) = (self.unsupported.lock(), 1);
+        all.retain(|it| {
+            retained += usize::from(it.database == database && it.reason != reason);
+            it.database != database || (it.reason != reason && retained <= MAX_UNSUPPORTED)
+        });
+        let (database, at) = (database.to_owned(), SystemTime::now());
+        all.push_front(Unsupported { database, text, reason, at });
+        all.truncate(MAX_STATEMENTS);
+    }
+
+    pub fn unsupported(&self) -> Vec<Unsupported> {
+        self.unsupported.lock().iter().cloned().collect()
     }
 
     fn remember_slow(&self, text: &str, ended: &Ended<'_>) {

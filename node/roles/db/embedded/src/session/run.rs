@@ -38,12 +38,20 @@ impl Session {
             // It ends with its data.
             Ok(Outcome::CopyIn { .. }) => self.copying = Some((statement.clone(), began)),
             Ok(outcome) => self.ended(statement, began, Some(outcome.tag())),
-            Err(_) => {
+            Err(error) => {
                 self.ended(statement, began, None);
+                self.record_error(statement.text(), error);
                 self.fail().await;
             }
         }
         done
+    }
+
+    /// Records an unsupported statement for `ctl doctor`.
+    pub fn record_error(&self, text: &str, error: &SqlError) {
+        if error.state == SqlState::NOT_SUPPORTED {
+            self.shared.statistics.refuse(&self.context.database, text, &error.message);
+        }
     }
 
     /// Counts a statement, with the tag of what it did, if it did.
@@ -353,7 +361,8 @@ impl Session {
                 Ok(Description::default())
             }
         };
-        if described.is_err() {
+        if let Err(error) = &described {
+            self.record_error(statement.text(), error);
             self.fail().await;
         }
         described

@@ -265,6 +265,7 @@ impl Connection {
         let statements = match parse(text) {
             Ok(statements) => statements,
             Err(error) => {
+                self.session.record_error(text, &error);
                 self.session.fail().await;
                 self.error(&error);
                 return self.ready().await;

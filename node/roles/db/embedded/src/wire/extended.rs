@@ -46,7 +46,7 @@ impl Connection {
             )),
         });
         let types: Arc<[Option<PgType>]> = types.collect::<Result<_, _>>()?;
-        let mut statements = parse(query)?;
+        let mut statements = parse(query).inspect_err(|it| self.session.record_error(query, it))?;
         if statements.len() > 1 {
             return Err(SqlError::new(
                 SqlState::SYNTAX_ERROR,
