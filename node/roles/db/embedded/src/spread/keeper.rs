@@ -303,6 +303,10 @@ impl ShardKeeper {
         for range in self.request::<Vec<RangeWanted>>(self.shard, &Request::RangesWanted).await? {
             let mut locks = ValueLocks::new(&self.shared, &self.database, Cancellation::default());
             let reserved = self.reserve(range, shards, &mut locks).await;
+            for shard in shards.keys() {
+                // If this fails, the fence is gone with the link or the primary.
+                let _ = self.shard(*shard).perform(Operation::EndLocks, LIMIT).await;
+            }
             locks.release().await;
             reserved?;
         }
@@ -317,7 +321,9 @@ impl ShardKeeper {
     ) -> Result<(), SqlError> {
         locks.lock_key(range.oid, RESERVE_WAIT).await?;
         let mut found: Vec<(String, Option<i64>)> = Vec::new();
+        let fence = locks.key_fence(range.oid, RESERVE_WAIT)?;
         for shard in shards.keys() {
+            self.shard(*shard).perform(fence.clone(), LIMIT).await?;
             found.push(self.request(*shard, &Request::Highest(range.clone())).await?);
         }
         if !covers_all(found.iter().map(|(slots, _)| slots.as_str())) {

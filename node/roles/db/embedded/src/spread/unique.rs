@@ -3,6 +3,10 @@
 //! A statement first runs on its own shard, which reports the values that it wrote. The session
 //! locks these values on shard 0 until its transaction ends, and then searches the other shards.
 //! Of two transactions that write the same value, the second therefore finds the row of the first.
+//!
+//! Those locks are lost with the primary of shard 0, while a commit on another shard may still
+//! succeed. Before it searches, the session therefore takes a second lock, the *fence*, on every
+//! shard. On the transaction's own shard, a failover that ends the fence ends the transaction too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +27,8 @@ use crate::shared::Shared;
 
 /// The first number of the advisory lock on a whole key. Those on values add the key's OID.
 const LOCK_CLASS: u32 = 0x5255_4e47;
+/// The same for fences. It leaves room for the OIDs that are added to `LOCK_CLASS`.
+const FENCE_CLASS: u32 = 0x6255_4e47;
 /// A transaction that writes more values locks the whole key instead.
 const MAX_VALUE_LOCKS: usize = 4000;
 const LOCKS_PER_QUERY: usize = 200;
@@ -42,32 +48,52 @@ pub(super) struct ValueLocks {
     backend: Backend,
     context: Context,
     held: usize,
+    /// The OIDs of the keys that are locked as a whole.
+    whole_keys: BTreeSet<u32>,
+    /// The shards on which the session may hold fences.
+    fenced: BTreeSet<u16>,
 }
 
 impl ValueLocks {
     pub fn new(shared: &Arc<Shared>, database: &str, cancellation: Cancellation) -> Self {
         let backend = Backend::new(Arc::clone(shared), database, Arc::default(), cancellation);
-        Self { backend, context: Context::new(database, database), held: 0 }
+        let context = Context::new(database, database);
+        Self { backend, context, held: 0, whole_keys: BTreeSet::new(), fenced: BTreeSet::new() }
     }
 
     /// Waits until no transaction is writing values of a key, and keeps new ones from it.
     pub async fn lock_key(&mut self, oid: u32, wait: Duration) -> Result<(), SqlError> {
-        self.select(&lock_call("lock", LOCK_CLASS, oid), wait).await
+        self.select(&lock_call("lock", LOCK_CLASS, oid), wait).await?;
+        self.whole_keys.insert(oid);
+        Ok(())
+    }
+
+    /// The operation that takes the fence of a whole key on a shard, until `EndLocks`.
+    pub fn key_fence(&self, oid: u32, wait: Duration) -> Result<Operation, SqlError> {
+        lock_operation(&self.context, &lock_call("lock", FENCE_CLASS, oid), wait)
     }
 
     async fn lock_values(&mut self, key: &UniqueValues, wait: Duration) -> Result<(), SqlError> {
-        let hashes = key.hashes();
-        if self.held + hashes.len() > MAX_VALUE_LOCKS {
+        let count = key.hashes().len();
+        if self.held + count > MAX_VALUE_LOCKS {
             return self.lock_key(key.oid, wait).await;
         }
-        self.held += hashes.len();
-        let class = LOCK_CLASS.wrapping_add(key.oid);
-        let mut calls = vec![lock_call("lock_shared", LOCK_CLASS, key.oid)];
-        calls.extend(hashes.into_iter().map(|hash| lock_call("lock", class, hash)));
-        for calls in calls.chunks(LOCKS_PER_QUERY) {
-            self.select(&calls.join(", "), wait).await?;
+        self.held += count;
+        for list in self.select_lists(LOCK_CLASS, key) {
+            self.select(&list, wait).await?;
         }
         Ok(())
+    }
+
+    /// The select lists that lock these values in one class of locks.
+    fn select_lists(&self, class: u32, key: &UniqueValues) -> Vec<String> {
+        if self.whole_keys.contains(&key.oid) {
+            return vec![lock_call("lock", class, key.oid)];
+        }
+        let mut calls = vec![lock_call("lock_shared", class, key.oid)];
+        let class = class.wrapping_add(key.oid);
+        calls.extend(key.hashes().into_iter().map(|hash| lock_call("lock", class, hash)));
+        calls.chunks(LOCKS_PER_QUERY).map(|calls| calls.join(", ")).collect()
     }
 
     /// Fails if the locks were lost with the primary of shard 0.
@@ -80,6 +106,7 @@ impl ValueLocks {
 
     pub async fn release(&mut self) {
         self.held = 0;
+        self.whole_keys.clear();
         if self.backend.lock_life().is_some() {
             // If this fails, the locks are gone with the link or the primary.
             let _ = self.backend.perform(Operation::EndLocks, REQUEST_TIMEOUT).await;
@@ -87,14 +114,23 @@ impl ValueLocks {
     }
 
     async fn select(&mut self, list: &str, wait: Duration) -> Result<(), SqlError> {
-        let call = statement_call(&self.context, &format!("SELECT {list}"), None)?;
-        let lock = Operation::Lock { call, in_transaction: true, patience: Some(wait) };
-        match self.backend.perform(lock, REQUEST_TIMEOUT).await {
-            Err(error) if error.state == SqlState::LOCK_NOT_AVAILABLE => {
-                Err(try_again("another transaction is writing the same unique value"))
-            }
-            done => done.map(drop),
+        let lock = lock_operation(&self.context, list, wait)?;
+        self.backend.perform(lock, REQUEST_TIMEOUT).await.map(drop).map_err(as_conflict)
+    }
+}
+
+fn lock_operation(context: &Context, list: &str, wait: Duration) -> Result<Operation, SqlError> {
+    let call = statement_call(context, &format!("SELECT {list}"), None)?;
+    Ok(Operation::Lock { call, in_transaction: true, patience: Some(wait) })
+}
+
+/// Reports a lock timeout as an error that clients retry.
+fn as_conflict(error: SqlError) -> SqlError {
+    match error.state {
+        SqlState::LOCK_NOT_AVAILABLE => {
+            try_again("another transaction is writing the same unique value")
         }
+        _ => error,
     }
 }
 
@@ -220,6 +256,43 @@ impl Hands {
         Ok(conflicts)
     }
 
+    /// Takes the fences of values that are locked on shard 0. Returns the shards that granted
+    /// them, and the error of one that is unavailable, which matters only if that has slots.
+    async fn fence(
+        &mut self,
+        key: &UniqueValues,
+        wait: Duration,
+    ) -> Result<(Vec<u16>, Option<SqlError>), SqlError> {
+        let (mut shards, mut failure) = (self.shards(), None);
+        let Some(locks) = &mut self.coordinator.locks else { return Ok((shards, None)) };
+        locks.fenced.extend(&shards);
+        let (lists, context) = (locks.select_lists(FENCE_CLASS, key), locks.context.clone());
+        let fatal =
+            [SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED, SqlState::ADMIN_SHUTDOWN];
+        for list in lists {
+            let lock = lock_operation(&context, &list, wait)?;
+            let jobs = shards.drain(..).map(|shard| (shard, lock.clone())).collect();
+            for (shard, locked) in self.on_shards(jobs, REQUEST_TIMEOUT).await {
+                match locked {
+                    Ok(_) => shards.push(shard),
+                    Err(error) if fatal.contains(&error.state) => return Err(as_conflict(error)),
+                    Err(error) => failure = Some(error),
+                }
+            }
+        }
+        Ok((shards, failure))
+    }
+
+    /// Releases the fences first, so that the next holder of a lock need not wait for them.
+    pub(super) async fn release_values(&mut self) {
+        let Some(mut locks) = self.coordinator.locks.take() else { return };
+        let fenced = std::mem::take(&mut locks.fenced).into_iter();
+        // If this fails, the fences are gone with the link or the primary.
+        self.on_shards(fenced.map(|it| (it, Operation::EndLocks)).collect(), REQUEST_TIMEOUT).await;
+        locks.release().await;
+        self.coordinator.locks = Some(locks);
+    }
+
     /// Searches the other shards, once none of them may generate the values any more.
     pub(super) async fn probe(
         &mut self,
@@ -234,9 +307,9 @@ impl Hands {
         let slots = request_call(context, &Request::Probe { oid, values: Vec::new() })?;
         loop {
             let call = |shard| Arc::clone(if shard == own { &slots } else { &search });
-            let shards = self.shards().into_iter();
-            let jobs = shards.map(|shard| (shard, self.probing(shard, call(shard)))).collect();
-            let (mut all, mut failure) = (Vec::new(), None);
+            let (shards, mut failure) = self.fence(key, wait).await?;
+            let jobs = shards.into_iter().map(|it| (it, self.probing(it, call(it)))).collect();
+            let mut all = Vec::new();
             for (shard, answer) in self.on_shards(jobs, REQUEST_TIMEOUT).await {
                 match answer.and_then(|answer| response::<Probed>(&answer)) {
                     Ok(probed) => all.push((shard, probed)),

@@ -181,8 +181,6 @@ impl Hands {
             (self.open_at, self.changed_schema) = (None, false);
             self.abort_broadcast().await;
         }
-        if let Some(locks) = &mut self.coordinator.locks {
-            locks.release().await;
-        }
+        self.release_values().await;
     }
 }
