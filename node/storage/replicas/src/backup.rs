@@ -252,9 +252,10 @@ async fn write_shards(
                 (is_reversed, parallel) = (!is_reversed, 1);
                 format!("try again when `ctl shard ls {database}` shows nothing to move")
             }
-            // Simultaneous snapshots fit even between frequent migrations.
+            // Simultaneous snapshots fit even between frequent migrations. New reference rows need
+            // shard 0 to be read last, and deleted ones need it first.
             JoinError::Migrated => {
-                parallel = MAX_PARALLEL_COPIES;
+                (is_reversed, parallel) = (!is_reversed, MAX_PARALLEL_COPIES);
                 format!("try again after it; `ctl shard ls {database}` shows a shard that is stuck")
             }
             JoinError::Sql(_) => return Err(failed("the backup was not written", error)),

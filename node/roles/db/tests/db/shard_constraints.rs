@@ -2,7 +2,11 @@
 
 use std::sync::Barrier;
 
+use rung_shard::ReadLevel;
+use rung_sql::sharding::{JoinError, join_shards};
+
 use crate::client::Client;
+use crate::cluster::{PATIENCE, eventually};
 use crate::shard_migrations::key_per_shard;
 use crate::sharded::Sharded;
 
@@ -124,6 +128,33 @@ fn of_concurrent_writers_of_one_value_exactly_one_succeeds() {
 }
 
 #[test]
+fn a_value_stays_unique_if_the_first_shard_fails_during_its_commit() {
+    let mut sharded = Sharded::with_three_shards(PAYMENTS);
+    let [_, one, two] = key_per_shard(&sharded, "payments");
+    let insert =
+        |key| format!("INSERT INTO payments (customer, request) VALUES ({key}, {REQUEST})");
+    let (mut first, mut blocker) = (sharded.client(), sharded.client());
+    first.run("BEGIN");
+    first.run(&insert(one));
+    // The commit confirms its lock on shard 0, and then waits for the writer of shard 1.
+    blocker.run("SET rung.optimistic = off");
+    blocker.run("BEGIN");
+    blocker.run(&format!("INSERT INTO payments (customer) VALUES ({one})"));
+    let commit = std::thread::spawn(move || first.query("COMMIT").map(drop));
+    eventually("the commit waits", || sharded.shard(1).status().queued > 0);
+    sharded.restart_first_shard();
+
+    let mut second = sharded.client();
+    second.run("SET statement_timeout = 300");
+    let meanwhile = second.query(&insert(two));
+    blocker.run("ROLLBACK");
+    assert_eq!(commit.join().unwrap(), Ok(()));
+    assert!(meanwhile.is_err());
+    second.run("RESET statement_timeout");
+    fails(&mut second, "23505", &insert(two));
+}
+
+#[test]
 fn generated_ids_need_no_other_shard() {
     let sharded = Sharded::with_three_shards(PAYMENTS);
     let (mut client, mut blocker) = (sharded.client(), sharded.client());
@@ -173,6 +204,40 @@ fn foreign_keys_to_a_reference_table_hold_on_every_shard() {
     for key in key_per_shard(&sharded, "orders") {
         assert_eq!(client.value(&format!("{contents}, orders WHERE customer = {key}")), expected);
         client.run(&format!("INSERT INTO likes VALUES ({key}, 20), ({key}, 22)"));
+    }
+}
+
+#[test]
+fn a_backup_has_no_row_that_refers_to_a_missing_reference_row() {
+    let sharded = Sharded::with_three_shards(PRODUCTS);
+    let [_, key, _] = key_per_shard(&sharded, "likes");
+    let mut client = sharded.client();
+    let like = format!("INSERT INTO likes VALUES ({key}, 7)");
+    let (joined, refused) = (Ok(()), Err(JoinError::Migrated));
+    // The results if shard 0 is read before the writes and the others after them, and the reverse.
+    for (writes, expected) in [
+        (vec!["INSERT INTO products VALUES (6)"], [&joined, &joined]),
+        (vec!["INSERT INTO products VALUES (7)", like.as_str()], [&refused, &joined]),
+        (vec!["DELETE FROM products WHERE id = 6"], [&joined, &joined]),
+        (vec!["DELETE FROM products WHERE id = 7"], [&joined, &refused]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let export = |name: &str| {
+            [0, 1, 2].map(|number| {
+                let path = dir.path().join(format!("{name}-{number}.db"));
+                let export = sharded.shard(number).export(ReadLevel::Linearizable, PATIENCE, &path);
+                sharded.cluster.runtime.block_on(export).unwrap();
+                path
+            })
+        };
+        let mut before = export("before");
+        for write in &writes {
+            client.run(write);
+        }
+        let mut after = export("after");
+        before[1..].swap_with_slice(&mut after[1..]);
+        let results = [before, after].map(|files| join_shards(&files[0], &files));
+        assert_eq!(results.each_ref(), expected, "{writes:?}");
     }
 }
 

@@ -62,6 +62,14 @@ impl Sharded {
         self.announce(&slots);
     }
 
+    /// Restarts the primary of shard 0, which loses its advisory locks as in a failover.
+    pub fn restart_first_shard(&mut self) {
+        let slots = self.cluster.nodes[0].directory.borrow().databases["app"].slots.clone();
+        self.cluster.reopen(0);
+        self.cluster.primary();
+        self.announce(&slots);
+    }
+
     /// The shard that has the rows of a key.
     pub fn shard_of(&self, table: &str, key: &str) -> u16 {
         let mut operator =

@@ -27,7 +27,7 @@ pub struct Image {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mismatch {
     MissingRows,
-    /// A migration had committed on only some of them. Their files are unchanged.
+    /// See [`JoinError::Migrated`]. Their files are unchanged.
     Migration,
 }
 

@@ -27,7 +27,7 @@ pub fn skipped(at_ms: u64) -> String {
 
 /// None of the times before `at_ms` could be restored either.
 pub fn unrestorable(at_ms: u64) -> Failure {
-    Failure::new(Code::NotFound, format!("the shards have different schemas at {}", Moment(at_ms)))
+    Failure::new(Code::NotFound, format!("the shards are inconsistent at {}", Moment(at_ms)))
         .because(JoinError::Migrated)
-        .next("choose a time before or after the migration with --at")
+        .next("choose a time before or after that change with --at")
 }

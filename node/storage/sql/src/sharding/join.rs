@@ -3,19 +3,20 @@
 //! They were read one after the other, so rows may have moved meanwhile. Of a slot that two
 //! files have, the one that was read last is right: it has taken the rows of the other.
 //!
-//! A migration may have committed meanwhile too. Such files are never joined.
+//! A migration may have committed meanwhile too. Such files are never joined. Nor are files in
+//! which a row refers to a row of a reference table that shard 0 lacks.
 
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use super::keys::{key_of, keyed_tables};
+use super::keys::{Spread, key_of, keyed_tables, spread_of};
 use super::restore::{FORGET_SHARE, RESTORED, RESTORING};
 use super::share::{last_migration, meta};
 use super::slots::SlotSet;
 use crate::analyze::quoted;
 use crate::catalog_store::{load_catalog, store_error};
-use crate::{Catalog, Column, Executor, Relation, SqlError};
+use crate::{Catalog, Column, ConstraintKind, Executor, Relation, SqlError};
 
 /// Why files do not make one database.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
@@ -24,8 +25,9 @@ pub enum JoinError {
     /// the other one.
     #[error("rows moved from one shard to another while they were read")]
     Moved,
-    /// Some files precede a migration and others follow it. No file was modified.
-    #[error("a migration had committed on only some of the shards")]
+    /// Some files precede a migration and others follow it. The same goes for a write to a
+    /// reference table, if that would break a foreign key. No file was modified.
+    #[error("a migration or a write to a reference table had committed on only some of the shards")]
     Migrated,
     #[error("{}", .0.message)]
     Sql(#[from] SqlError),
@@ -47,7 +49,11 @@ struct Part {
 impl Part {
     /// Whether the joined database needs rows of this file. `owned` are the slots of all files.
     fn contributes(&self, owned: &SlotSet) -> bool {
-        !self.slots.is_empty() || self.parcels.iter().any(|(first, ..)| !owned.contains(*first))
+        !self.slots.is_empty() || self.has_undelivered_parcel(owned)
+    }
+
+    fn has_undelivered_parcel(&self, owned: &SlotSet) -> bool {
+        self.parcels.iter().any(|(first, ..)| !owned.contains(*first))
     }
 }
 
@@ -104,6 +110,40 @@ fn part(path: &Path) -> Result<Part, SqlError> {
     Ok(Part { path, slots, parcels, changes, restored, is_restoring, last_migration, catalog })
 }
 
+/// Whether rows of a part refer to reference rows that the part has and `whole` lacks.
+fn breaks_foreign_key(whole: &Executor, part: &Part, owned: &SlotSet) -> Result<bool, SqlError> {
+    let connection = whole.connection();
+    let list = |names: &[String]| Vec::from_iter(names.iter().map(|it| quoted(it))).join(", ");
+    connection.execute("ATTACH ?1 AS other", [part.path.to_string_lossy()]).map_err(store_error)?;
+    let mut is_broken = false;
+    for (table, key) in keyed_tables(&part.catalog)? {
+        for constraint in &table.constraints {
+            let ConstraintKind::ForeignKey { table: parent, columns, .. } = &constraint.kind else {
+                continue;
+            };
+            if part.catalog.relation(parent).and_then(|it| spread_of(it)) != Some(Spread::Reference)
+            {
+                continue;
+            }
+            let (parent, columns) = (quoted(parent), list(columns));
+            let (child, referring) = (quoted(&table.name), list(&constraint.columns));
+            // The rows in a parcel cannot be searched, so they may refer to any.
+            let (has_parcel, slots) =
+                (part.has_undelivered_parcel(owned), in_slots(&key, &part.slots));
+            let query = format!(
+                "SELECT 1 FROM (SELECT {columns} FROM other.{parent} \
+                 EXCEPT SELECT {columns} FROM main.{parent}) WHERE {} \
+                 OR ({columns}) IN (SELECT {referring} FROM other.{child} WHERE {slots})",
+                u8::from(has_parcel)
+            );
+            let found = connection.prepare(&query).and_then(|mut it| it.exists([]));
+            is_broken |= found.map_err(store_error)?;
+        }
+    }
+    connection.execute_batch("DETACH other").map_err(store_error)?;
+    Ok(is_broken)
+}
+
 /// Makes the file of shard 0 the whole database, with the rows of the others. `read` are all
 /// files in the order in which they were read, that one among them.
 ///
@@ -122,13 +162,18 @@ pub fn join_shards(first: &Path, read: &[PathBuf]) -> Result<(), JoinError> {
         part.slots.ranges().iter().for_each(|(first, last)| covered.insert(*first, *last));
     }
     let (own, others): (Vec<&Part>, Vec<&Part>) = parts.iter().partition(|part| part.path == first);
-    let mut needed = others.iter().filter(|part| part.contributes(&covered));
-    if needed.any(|part| own.iter().any(|own| spans_migration(own, part))) {
+    let needed = others.iter().filter(|part| part.contributes(&covered));
+    if needed.clone().any(|part| own.iter().any(|own| spans_migration(own, part))) {
         return Err(JoinError::Migrated);
     }
     let connection = Connection::open(first).map_err(store_error)?;
     let mut whole = Executor::new(connection)?;
-    // Rows may refer to a reference table that was read at another moment.
+    for part in needed.filter(|part| own.iter().any(|own| own.changes != part.changes)) {
+        if breaks_foreign_key(&whole, part, &covered)? {
+            return Err(JoinError::Migrated);
+        }
+    }
+    // Tables are copied in any order, and deletions must not cascade.
     set_foreign_keys(&whole, false)?;
     // A check that reads the clock may no longer hold for a stored row.
     whole
