@@ -19,6 +19,12 @@ class HangError(Exception):
     """No statement returned, although no client was idle in a transaction."""
 
 
+class Failure(str):
+    """Equals `ERROR SQLSTATE`. The message appears in reports, but is not compared."""
+
+    message = ""
+
+
 @dataclasses.dataclass
 class Event:
     """A step's execution. The times are those of a logical clock."""
@@ -36,7 +42,9 @@ def connect(url):
 
 def describe(result):
     if result.status == pq.ExecStatus.FATAL_ERROR:
-        return f"ERROR {(result.error_field(pq.DiagnosticField.SQLSTATE) or result.error_message).decode()}"
+        failure = Failure(f"ERROR {(result.error_field(pq.DiagnosticField.SQLSTATE) or b'').decode()}")
+        failure.message = (result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or result.error_message).decode()
+        return failure
     columns = range(result.nfields)
     rows = (b", ".join(result.get_value(row, it) or b"NULL" for it in columns) for row in range(result.ntuples))
     return b" ".join([result.command_status, *sorted(b"(%s)" % row for row in rows)]).decode()

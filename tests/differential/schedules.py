@@ -24,7 +24,7 @@ from pathlib import Path
 from harness import cluster, wait_for
 from main import execute, plain_server
 from schedule_checker import has_abort, judge
-from schedule_client import Database, HangError, Oracle
+from schedule_client import Database, Failure, HangError, Oracle
 from schedule_generator import INITIAL_ROWS, NODES, SCHEMA, generate
 
 # After this long, the next statement is sent although the previous one has not returned.
@@ -36,10 +36,11 @@ def timeline(schedule, history, rows):
     for index, event in history.items():
         step = schedule.steps[index]
         name, sql = f"T{step.transaction + 1}", step.sql + (" (in a savepoint)" if step.has_savepoint else "")
+        result = f"{event.result}: {event.result.message}" if isinstance(event.result, Failure) else event.result
         if not event.result or any(event.sent < it.sent < event.returned for it in history.values()):
-            lines += [(event.sent, f"{name} {sql}  -> waits"), (event.returned, f"{name} ...  -> {event.result}")]
+            lines += [(event.sent, f"{name} {sql}  -> waits"), (event.returned, f"{name} ...  -> {result}")]
         else:
-            lines.append((event.sent, f"{name} {sql}  -> {event.result}"))
+            lines.append((event.sent, f"{name} {sql}  -> {result}"))
     return "".join(f"    {line}\n" for _, line in sorted(lines)) + f"    final rows: {rows}"
 
 
@@ -139,7 +140,7 @@ def main():
     parser.add_argument("--strict", action="store_true", help="at READ COMMITTED, require each wait of PostgreSQL")
     parser.add_argument("--postgres", action="store_true", help="test the checker, with PostgreSQL as the engine")
     options = parser.parse_args()
-    names = [f"lane{it}" for it in range(1 if options.only else options.lanes)]
+    names = [f"lane{it}" for it in range(min(options.lanes, len(options.only or range(options.schedules))))]
     with contextlib.ExitStack() as stack:
         if options.postgres:
             engines = [[url] for url in postgres_schemas(stack, names)]
