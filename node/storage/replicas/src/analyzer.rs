@@ -1,4 +1,5 @@
-//! Keeps the planner statistics of an embedded database's shard current, on its primary.
+//! Keeps the planner statistics of an embedded database's shard current, on its primary, and
+//! upgrades the tables and views of earlier releases.
 
 // `SqlError` is large, and these are not hot paths.
 #![allow(clippy::result_large_err)]
@@ -24,6 +25,7 @@ const MINOR_INTERVAL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// A table is sampled again after this many changed rows in the shard, plus a tenth of its own.
 const MIN_CHANGES: u64 = 500;
+const UPGRADE_FAILED: &str = "cannot upgrade a relation; remove duplicates such as 5 and 5.0";
 
 pub fn spec(shard: Shard) -> ChildSpec {
     let create = move |cx: &Context<Progress>| {
@@ -51,6 +53,8 @@ struct Progress {
     stored_at: Option<Instant>,
     /// Tables with a minor drift, which wait for [`MINOR_INTERVAL`].
     deferred: HashMap<String, TableStatistics>,
+    /// Whether the upgrade has run on this basis. It waits for the cluster's format.
+    has_tried_upgrade: bool,
     /// Whether another pass is needed even without a write.
     is_pending: bool,
 }
@@ -91,8 +95,16 @@ impl Progress {
             shard.write_in_background(TIMEOUT, |it| Ok(it.connection().total_changes())).await?;
         let basis = (position.epoch, *shard.replacements().borrow(), catalog.version, exist);
         if std::mem::replace(&mut self.basis, basis) != basis {
+            self.has_tried_upgrade = false;
             self.sampled.clear();
             self.deferred.clear();
+        }
+        if !self.has_tried_upgrade {
+            let failures = shard.write_in_background(TIMEOUT, Executor::upgrade_relations).await?;
+            self.has_tried_upgrade = failures.is_some();
+            for (relation, error) in failures.iter().flatten() {
+                tracing::error!(role = "db", ?shard, relation, %error, "{UPGRADE_FAILED}");
+            }
         }
         let mut must_store = self.stored_at.is_none_or(|at| at.elapsed() >= MINOR_INTERVAL);
         for table in catalog.relations.values().filter(|it| it.kind == RelationKind::Table) {
@@ -124,7 +136,7 @@ impl Progress {
             shard.write_in_background(TIMEOUT, store).await?;
             self.stored_at = Some(Instant::now());
         }
-        self.is_pending = !self.deferred.is_empty();
+        self.is_pending = !self.deferred.is_empty() || !self.has_tried_upgrade;
         Ok(())
     }
 }

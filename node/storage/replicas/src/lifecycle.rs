@@ -255,8 +255,7 @@ impl Storage {
             shard.enable_hidden_columns();
         }
         if let Some(shard) = &replica.shard {
-            const CLAUSES_FORMAT: u32 = 21;
-            shard.set_omits_clauses(self.host.control.state().format < CLAUSES_FORMAT);
+            shard.set_format(self.host.control.state().format);
         }
     }
 

@@ -1,7 +1,7 @@
 //! What the threads and tasks of a copy share.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -85,8 +85,8 @@ pub(crate) struct Core {
     pub is_expendable: AtomicBool,
     /// See [`crate::Shard::enable_hidden_columns`].
     pub hides_columns: AtomicBool,
-    /// See [`crate::Shard::set_omits_clauses`].
-    pub omits_clauses: AtomicBool,
+    /// See [`crate::Shard::set_format`].
+    pub format: AtomicU32,
     /// See [`crate::Shard::set_migrating`].
     pub is_migrating: AtomicBool,
 }
@@ -184,7 +184,7 @@ impl Core {
             sequences,
             keeps_room: AtomicBool::new(false),
             is_cluster_upgraded: AtomicBool::new(false),
-            omits_clauses: AtomicBool::new(false),
+            format: AtomicU32::new(u32::MAX),
             hides_columns: AtomicBool::new(false),
             is_migrating: AtomicBool::new(false),
             is_expendable: AtomicBool::new(false),

@@ -19,9 +19,9 @@ impl Shard {
         self.core().hides_columns.store(true, Ordering::Relaxed);
     }
 
-    /// See [`Executor::set_omits_clauses`].
-    pub fn set_omits_clauses(&self, omits: bool) {
-        self.core().omits_clauses.store(omits, Ordering::Relaxed);
+    /// Limits schema changes to what nodes of this cluster format can read.
+    pub fn set_format(&self, format: u32) {
+        self.core().format.store(format, Ordering::Relaxed);
     }
 
     /// While set, transactions may block others for [`crate::Limits::migration_time`].

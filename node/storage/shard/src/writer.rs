@@ -20,6 +20,10 @@ use crate::transaction::Wanted;
 use crate::write_lock::Held;
 use crate::writer_thread::IDLE_TIMEOUT;
 
+/// The cluster formats from which the catalog records ignored clauses, and has all collations.
+const CLAUSES_FORMAT: u32 = 21;
+const COLLATIONS_FORMAT: u32 = 22;
+
 /// How often a checkpoint that readers hold back is tried again while writing
 /// waits for it.
 const AGAIN: Duration = Duration::from_millis(20);
@@ -316,7 +320,8 @@ impl Writer {
         self.claims.clear();
         core.claims.drop_open();
         let executor = &mut self.connected().executor;
-        executor.set_omits_clauses(core.omits_clauses.load(Ordering::Relaxed));
+        executor.set_omits_clauses(core.format.load(Ordering::Relaxed) < CLAUSES_FORMAT);
+        executor.set_omits_collations(core.format.load(Ordering::Relaxed) < COLLATIONS_FORMAT);
         executor.set_hides_columns(core.hides_columns.load(Ordering::Relaxed));
         executor.note_writes(core.writes.is_read());
         let connection = executor.connection();

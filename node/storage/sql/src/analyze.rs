@@ -26,6 +26,7 @@ mod table_functions;
 mod translate;
 mod types;
 mod update;
+mod volatile;
 pub(crate) mod window_functions;
 mod with;
 
@@ -41,7 +42,7 @@ use crate::result::ResultColumn;
 use crate::{Catalog, PgType, Relation, SqlError, SqlState, TypeUse};
 use casts::Conversion;
 use expression::Expression;
-pub(crate) use expression::{is_volatile, quoted, quoted_string, value_literal};
+pub(crate) use expression::{collated, is_volatile, quoted, quoted_string, value_literal};
 pub(crate) use plan::{LiftedValue, Plan, Tag, plan};
 use query::NamedQuery;
 use scope::{Place, Relations, Scope, ScopeRelation};
@@ -155,7 +156,10 @@ pub(crate) fn translate_query(
     let mut analyzer = Analyzer::new(catalog, context, &[]);
     let text = analyzer.query(query, None)?;
     analyzer.check_parameters()?;
-    Ok(TranslatedQuery { columns: plan::result_columns(&text.columns), text: text.sql })
+    Ok(TranslatedQuery {
+        columns: plan::result_columns(&text.columns),
+        text: volatile::fenced(text.sql),
+    })
 }
 
 /// Resolves the names in a query without parameters.

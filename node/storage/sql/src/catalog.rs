@@ -69,6 +69,10 @@ pub struct RowFormat {
     pub(crate) missing: BTreeMap<i16, String>,
     /// Whether rows are stored by their primary key, if that no longer follows from the columns.
     pub(crate) is_keyed: Option<bool>,
+    /// Whether `jsonb`, arrays and index expressions have their types' collations. Needs cluster
+    /// format 22. Without it, SQLite's schema may also hold an earlier release's translation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_collations: bool,
 }
 
 impl RowFormat {

@@ -3,19 +3,24 @@
 use std::cmp::Ordering;
 
 use rusqlite::Connection;
+use rusqlite::types::Value;
 
-use crate::SqlError;
 use crate::values::array::{self, ArrayValue};
 use crate::values::interval::Interval;
 use crate::values::{json, numeric};
+use crate::{PgType, SqlError};
 
 /// Makes the collations known to a connection.
 pub(crate) fn register(connection: &Connection) -> rusqlite::Result<()> {
     connection.create_collation("rung_numeric", numeric::compare_stored)?;
     connection.create_collation("rung_interval", compare_intervals)?;
     connection.create_collation("rung_jsonb", compare_jsonb)?;
-    connection.create_collation("rung_array", compare_arrays)?;
-    connection.create_collation("rung_numeric_array", compare_numeric_arrays)
+    for element in [PgType::Float8, PgType::Numeric, PgType::Interval, PgType::Jsonb, PgType::Char]
+    {
+        let name = PgType::Array(Box::new(element.clone())).collation().unwrap_or_default();
+        connection.create_collation(name, move |a, b| compare_arrays(&element, a, b))?;
+    }
+    Ok(())
 }
 
 // A collation cannot fail: what is no stored form is ordered by its bytes, after all
@@ -42,28 +47,26 @@ fn compare_jsonb(left: &str, right: &str) -> Ordering {
     }
 }
 
-fn compare_arrays(left: &str, right: &str) -> Ordering {
-    compare_arrays_by(left, right, array::compare_items)
+/// Compares two elements of an array by their values.
+pub(crate) fn compare_elements(element: &PgType, left: &Value, right: &Value) -> Ordering {
+    let (Value::Text(a), Value::Text(b)) = (left, right) else {
+        return array::compare_items(left, right);
+    };
+    match element {
+        PgType::Numeric => numeric::compare_stored(a, b),
+        PgType::Interval => compare_intervals(a, b),
+        PgType::Jsonb => compare_jsonb(a, b),
+        PgType::Char => a.trim_end_matches(' ').cmp(b.trim_end_matches(' ')),
+        _ => a.cmp(b),
+    }
 }
 
-fn compare_numeric_arrays(left: &str, right: &str) -> Ordering {
-    use rusqlite::types::Value;
-    compare_arrays_by(left, right, |left, right| match (left, right) {
-        (Value::Text(left), Value::Text(right)) => numeric::compare_stored(left, right),
-        _ => array::compare_items(left, right),
-    })
-}
-
-fn compare_arrays_by(
-    left: &str,
-    right: &str,
-    item: fn(&rusqlite::types::Value, &rusqlite::types::Value) -> Ordering,
-) -> Ordering {
+fn compare_arrays(element: &PgType, left: &str, right: &str) -> Ordering {
     if left == right {
         return Ordering::Equal;
     }
     match (ArrayValue::from_stored(left), ArrayValue::from_stored(right)) {
-        (Ok(left), Ok(right)) => left.compare(&right, item),
+        (Ok(left), Ok(right)) => left.compare(&right, |a, b| compare_elements(element, a, b)),
         (Ok(_), Err(_)) => Ordering::Less,
         (Err(_), Ok(_)) => Ordering::Greater,
         (Err(_), Err(_)) => left.cmp(right),

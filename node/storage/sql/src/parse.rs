@@ -6,6 +6,7 @@
 
 mod commands;
 mod copy;
+mod dialect;
 mod explain;
 mod extras;
 mod kind;
@@ -135,7 +136,7 @@ fn parse_ast(
 }
 
 fn parser(tokens: Vec<TokenWithSpan>) -> Parser<'static> {
-    Parser::new(&PostgreSqlDialect {})
+    Parser::new(&dialect::Postgres)
         .with_options(ParserOptions::new().with_unescape(true))
         .with_recursion_limit(MAXIMUM_DEPTH)
         .with_tokens_with_locations(tokens)
@@ -208,7 +209,8 @@ fn syntax_error(
 }
 
 fn tokens_of(text: &str, positions: &Positions<'_>) -> Result<Vec<TokenWithSpan>, SqlError> {
-    Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location().map_err(|error| {
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location();
+    tokens.map(|it| dialect::regroup_operators(it, positions)).map_err(|error| {
         let lower = error.message.to_ascii_lowercase();
         let what = if lower.contains("unterminated string") {
             "unterminated quoted string"

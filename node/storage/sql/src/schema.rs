@@ -29,6 +29,7 @@ pub(crate) mod sqlite_text;
 mod tests;
 mod translate;
 mod truncate;
+mod upgrade;
 mod view_columns;
 mod views;
 
@@ -40,6 +41,7 @@ pub(crate) use commands::{ColumnChange, Renamed, SchemaCommand};
 pub(crate) use maintenance::maintain;
 pub(crate) use schema_table::reload;
 pub(crate) use sequences::Options as SequenceOptions;
+pub(crate) use upgrade::upgrade;
 
 use crate::catalog_store::{self, store_error};
 use crate::parse::Extras;

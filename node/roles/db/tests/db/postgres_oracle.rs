@@ -18,6 +18,7 @@ use grammar::Grammar;
 /// Steps before the backup, between it and the restore, and after the restore.
 const PHASES: [usize; 3] = [50, 30, 30];
 const REGEX_STEPS: usize = 150;
+const EXPRESSION_STEPS: usize = 60;
 
 type Totals = BTreeMap<&'static str, Counts>;
 
@@ -150,4 +151,19 @@ fn three_shards_store_what_postgresql_stores() {
 #[test]
 fn regular_expressions_match_as_in_postgresql() {
     compare(1, |oracle| (0..REGEX_STEPS).try_for_each(|_| oracle.step("regex")));
+}
+
+#[test]
+fn volatile_functions_are_evaluated_as_often_as_in_postgresql() {
+    compare(1, |oracle| (0..EXPRESSION_STEPS).try_for_each(|_| oracle.step("volatile")));
+}
+
+#[test]
+fn equality_grouping_and_uniqueness_follow_values() {
+    compare(1, |oracle| (0..EXPRESSION_STEPS / 2).try_for_each(|_| oracle.step("equality")));
+}
+
+#[test]
+fn operators_are_parsed_as_in_postgresql() {
+    compare(1, |oracle| (0..EXPRESSION_STEPS * 2).try_for_each(|_| oracle.step("operators")));
 }

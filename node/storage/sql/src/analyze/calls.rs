@@ -15,10 +15,12 @@ use failures::{abbreviated, field_name, no_aggregate};
 
 use super::Analyzer;
 use super::casts::Conversion;
-use super::expression::{Expression, Form, collated, names_collation};
+use super::expression::{Expression, Form, collated, is_volatile, names_collation};
 use super::operators::filled;
+use super::ordering::check_sortable;
 use super::resolve::{Failure, resolve};
 use super::scope::{Place, Scope, schema_and_name};
+use super::volatile::{draws, repeatable};
 use crate::signature::{FunctionKind, Signatures};
 use crate::walk::{Met, walk};
 use crate::{PgType, SqlError, SqlState, TypeUse};
@@ -209,7 +211,7 @@ impl Analyzer<'_> {
         self.call_function(&name, arguments)
     }
 
-    fn plain_arguments(
+    pub fn plain_arguments(
         &mut self,
         args: &[FunctionArg],
         scope: Scope<'_>,
@@ -231,14 +233,6 @@ impl Analyzer<'_> {
         Ok(arguments)
     }
 
-    pub fn function_arguments(
-        &mut self,
-        args: &[FunctionArg],
-        scope: Scope<'_>,
-    ) -> Result<Vec<Expression>, SqlError> {
-        self.plain_arguments(args, scope)
-    }
-
     /// Functions that PostgreSQL's grammar knows, whose arguments have a common type.
     fn special_form(
         &mut self,
@@ -253,7 +247,7 @@ impl Analyzer<'_> {
                 let label = name.to_uppercase();
                 let (texts, data_type) = self.unify(arguments, &label)?;
                 if name != "coalesce" {
-                    super::ordering::check_sortable(&data_type.base)?;
+                    check_sortable(&data_type.base)?;
                 }
                 let sql = match (name, texts.as_slice()) {
                     (_, [only]) => only.clone(),
@@ -272,6 +266,12 @@ impl Analyzer<'_> {
                 let left = self.typed_like(left, &right)?;
                 let value = self.sql_of(left.clone())?;
                 let data_type = self.settle(left.clone())?.data_type;
+                if is_volatile(&value) {
+                    let (left, right, base) = self.comparable(left, "=", right)?;
+                    let sql = format!("nullif({}, {right})", collated(&left, &base));
+                    let result = Expression::sql(sql, base);
+                    return self.convert(result, &data_type, Conversion::Explicit).map(Some);
+                }
                 let equal = self.compare(left, "=", right)?;
                 let equal = self.sql_of(equal)?;
                 let sql = format!("(CASE WHEN {equal} THEN NULL ELSE {value} END)");
@@ -348,11 +348,11 @@ impl Analyzer<'_> {
         // What PostgreSQL has sorted to find what is distinct stays sorted.
         let collects = matches!(name, "array_agg" | "json_agg" | "jsonb_agg");
         if parts.distinct && collects && parts.order_by.is_empty() {
-            let items = self.plain_arguments(&list.args, inner)?;
-            if let Some(item) = items.into_iter().next().filter(|one| is_sortable(one.base())) {
+            let first = self.plain_arguments(&list.args, inner)?.into_iter().next();
+            if let Some(item) = first.filter(|it| check_sortable(it.base()).is_ok()) {
                 let item = self.settle(item)?;
                 let base = item.base().clone();
-                let key = collated(&self.sql_of(item)?, &base);
+                let key = collated(&repeatable(self.sql_of(item)?, "a DISTINCT aggregate")?, &base);
                 sql.pop();
                 sql.push_str(&format!(" ORDER BY {key} NULLS LAST)"));
             }
@@ -363,10 +363,13 @@ impl Analyzer<'_> {
             sql.pop();
             sql.push_str(&format!(" ORDER BY {})", order.join(", ")));
         }
-        if let Some(filter) = parts.filter {
-            let condition = self.condition(filter, "FILTER", inner)?;
-            sql.push_str(&format!(" FILTER (WHERE {condition})"));
+        let mut filter = parts.filter.map(|it| self.condition(it, "FILTER", inner)).transpose()?;
+        if parts.over.is_none() && (draws(&sql) || filter.as_deref().is_some_and(draws)) {
+            // SQLite computes aggregates with the same text only once.
+            let tag = self.next_alias();
+            filter = Some(format!("{} AND '{tag}' <> ''", filter.as_deref().unwrap_or("1")));
         }
+        sql.extend(filter.map(|it| format!(" FILTER (WHERE {it})")));
         if let Some(over) = parts.over {
             let window = self.window(over, scope)?;
             sql.push_str(&format!(" OVER {window}"));
@@ -403,7 +406,7 @@ impl Analyzer<'_> {
             ));
         }
         let value = self.sql_as(value, PgType::Text, Conversion::Implicit)?;
-        let value = collated(&value, &PgType::Text);
+        let value = collated(&repeatable(value, "a DISTINCT aggregate")?, &PgType::Text);
         let order = match parts.order_by {
             [] => value.clone(),
             items => self.order_texts(items, scope)?.join(", "),
@@ -418,11 +421,6 @@ impl Analyzer<'_> {
         let array = Expression::sql(array, PgType::Array(Box::new(PgType::Text)));
         self.call_function("array_to_string", vec![array, between])
     }
-}
-
-/// Whether values of a type are sorted as PostgreSQL sorts them.
-fn is_sortable(base: &PgType) -> bool {
-    !matches!(base, PgType::Json | PgType::Jsonb | PgType::Array(_))
 }
 
 fn aggregate_parts<'e>(
@@ -452,6 +450,12 @@ fn aggregate_parts<'e>(
 /// GREATEST and LEAST ignore nulls; SQLite's max and min of several arguments do not.
 fn extreme(name: &str, texts: &[String], base: &PgType) -> String {
     let function = if name == "greatest" { "max" } else { "min" };
+    if texts.iter().any(|it| draws(it)) && *base != PgType::Bytea {
+        // To evaluate each once, nulls become a value that SQLite orders beyond all others.
+        let null = if name == "greatest" { "-9e999" } else { "X''" };
+        let values = texts.iter().map(|it| collated(&format!("ifnull({it}, {null})"), base));
+        return format!("nullif({function}({}), {null})", values.collect::<Vec<_>>().join(", "));
+    }
     if texts.len() == 2 {
         let (a, b) = (&texts[0], &texts[1]);
         let first = collated(a, base);
@@ -514,7 +518,7 @@ pub(super) fn contains_window(expr: &Expr) -> bool {
     contains_call(expr, &|function| function.over.is_some())
 }
 
-fn contains_call(expr: &Expr, is_wanted: &dyn Fn(&Function) -> bool) -> bool {
+pub(super) fn contains_call(expr: &Expr, is_wanted: &dyn Fn(&Function) -> bool) -> bool {
     let mut depth = 0;
     let found = walk(expr, |met| {
         match met {

@@ -383,8 +383,8 @@ fn cast_sql(sql: &str, from: &PgType, to: &PgType) -> String {
         | (T::Varchar, T::Name)
         | (T::Oid, T::Int8)
         | (T::Bool, T::Int4)
-        | (T::Json | T::Jsonb, T::Text)
-        | (T::Jsonb, T::Json | T::Varchar) => sql.to_owned(),
+        | (T::Json, T::Text) => sql.to_owned(),
+        (T::Jsonb, T::Text | T::Json | T::Varchar) => format!("({sql} COLLATE BINARY)"),
         (T::Oid, to) if to.is_named_oid() => sql.to_owned(),
         (from, T::Oid | T::Int8) if from.is_named_oid() => sql.to_owned(),
         (T::Int4, T::Bool) => format!("({sql} <> 0)"),

@@ -90,20 +90,9 @@ impl Expression {
     }
 }
 
-/// The collation that compares values of a type as PostgreSQL does, if it is not
-/// that of their stored form.
-pub(crate) fn collation(base: &PgType) -> Option<&'static str> {
-    match base {
-        PgType::Numeric => Some("rung_numeric"),
-        PgType::Interval => Some("rung_interval"),
-        PgType::Char => Some("RTRIM"),
-        _ => None,
-    }
-}
-
 /// With the collation of its type, where SQLite would not know it.
 pub(crate) fn collated(sql: &str, base: &PgType) -> String {
-    match collation(base) {
+    match base.collation() {
         Some(collation) => format!("({sql} COLLATE {collation})"),
         None if names_collation(sql) => format!("({sql} COLLATE BINARY)"),
         None => sql.to_owned(),

@@ -6,11 +6,12 @@ use sqlparser::ast::{
 };
 
 use super::Analyzer;
-use super::expression::{Origin, quoted};
+use super::expression::{Origin, collated, quoted};
 use super::scope::{
     Place, Relations, Scope, ScopeColumn, ScopeRelation, VisibleColumn, folded, name_parts,
     schema_and_name,
 };
+use super::volatile::{fenced, repeatable};
 use crate::{ConstraintKind, PgType, Relation, RelationKind, SqlError, SqlState, TypeUse};
 
 /// Lower oids belong to the system.
@@ -154,8 +155,7 @@ impl Analyzer<'_> {
             let b = only(right, name, "right")?;
             let (left_column, right_column) = (reference(&a.column), reference(&b.column));
             let (left_sql, right_sql, base) = self.comparable(left_column, "=", right_column)?;
-            let suffix = super::operators::collate_suffix(&base);
-            merged.conditions.push(format!("({left_sql} = {right_sql}{suffix})"));
+            merged.conditions.push(format!("({left_sql} = {})", collated(&right_sql, &base)));
             let mut column = a.column.clone();
             if words == "RIGHT JOIN" {
                 column = b.column.clone();
@@ -325,7 +325,7 @@ impl Analyzer<'_> {
         }
         let relation = named(String::new(), columns, Some(alias), Vec::new())?;
         Ok(FromText {
-            sql: format!("({}) AS {own}", inner.sql),
+            sql: format!("({}) AS {own}", fenced(inner.sql)),
             relations: Relations::one(relation),
         })
     }
@@ -365,7 +365,7 @@ impl Analyzer<'_> {
                 data_type: expression.data_type.clone(),
                 origin: None,
                 not_null: false,
-                sql: self.sql_of(expression)?,
+                sql: repeatable(self.sql_of(expression)?, "LATERAL")?,
             });
         }
         let relation = named(String::new(), columns, alias, Vec::new())?;

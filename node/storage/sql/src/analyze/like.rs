@@ -54,7 +54,7 @@ fn index_key(value: &Expression, scope: Scope<'_>) -> Option<String> {
     (is_string && column.origin.is_some()).then(|| sql.clone())
 }
 
-fn reads_no_rows(expression: &Expr) -> bool {
+pub(super) fn reads_no_rows(expression: &Expr) -> bool {
     let visit = |met: Met<'_>| match met {
         Met::Query | Met::Expression(Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => {
             ControlFlow::Break(())

@@ -5,7 +5,7 @@ use sqlparser::ast::{BinaryOperator, Expr};
 
 use super::Analyzer;
 use super::casts::{Category, Conversion, can_convert, category};
-use super::expression::{Expression, collated, collation, names_collation};
+use super::expression::{Expression, collated};
 use super::resolve::{Failure, Resolved, resolve};
 use super::scope::Scope;
 use super::translate::{truth, unnested};
@@ -114,7 +114,7 @@ impl Analyzer<'_> {
         right: Expression,
     ) -> Result<Expression, SqlError> {
         let (left, right, base) = self.comparable(left, op, right)?;
-        let sql = format!("({} {op} {right})", compared(&left, &right, &base));
+        let sql = format!("({} {op} {right})", collated(&left, &base));
         Ok(Expression::sql(sql, PgType::Bool))
     }
 
@@ -157,7 +157,7 @@ impl Analyzer<'_> {
         let left = self.expression(left, scope)?;
         let right = self.expression(right, scope)?;
         let (left, right, base) = self.comparable(left, operator, right)?;
-        Ok(truth(format!("({} {operator} {right})", compared(&left, &right, &base))))
+        Ok(truth(format!("({} {operator} {right})", collated(&left, &base))))
     }
 
     pub fn between(
@@ -287,8 +287,15 @@ impl Analyzer<'_> {
     pub fn operator(
         &mut self,
         name: &str,
-        operands: Vec<Expression>,
+        mut operands: Vec<Expression>,
     ) -> Result<Expression, SqlError> {
+        // Patterns match a char(n) with its padding, which a conversion to text would remove.
+        if let [value, _] = operands.as_mut_slice()
+            && name.contains('~')
+            && *value.base() == PgType::Char
+        {
+            *value = Expression::sql(self.sql_of(value.clone())?, PgType::Text);
+        }
         let types: Vec<PgType> = operands.iter().map(|operand| operand.base().clone()).collect();
         let candidates = Signatures::get().named(name).iter();
         let candidates = candidates.filter(|signature| signature.kind == FunctionKind::Operator);
@@ -361,19 +368,6 @@ pub(super) fn filled(template: &str, texts: &[String], types: &[PgType]) -> Stri
     filled
 }
 
-/// The left side of a comparison with the collation that decides it. A column's own
-/// collation is that of its type.
-fn compared(left: &str, right: &str, base: &PgType) -> String {
-    match collation(base).is_some() || names_collation(left) || names_collation(right) {
-        true => collated(left, base),
-        false => left.to_owned(),
-    }
-}
-
-pub(super) fn collate_suffix(base: &PgType) -> String {
-    collation(base).map(|name| format!(" COLLATE {name}")).unwrap_or_default()
-}
-
 /// The type in which values of two types are compared.
 pub(super) fn comparison_type(left: &PgType, right: &PgType) -> Option<PgType> {
     use PgType as T;
@@ -381,6 +375,7 @@ pub(super) fn comparison_type(left: &PgType, right: &PgType) -> Option<PgType> {
         (T::Unknown, T::Unknown) => T::Text,
         (T::Unknown, known) | (known, T::Unknown) => known.clone(),
         (left, right) if left == right => left.clone(),
+        (T::Char, T::Varchar) | (T::Varchar, T::Char) => T::Char,
         (T::Array(left), T::Array(right)) => T::Array(Box::new(comparison_type(left, right)?)),
         (left, right) => match (category(left), category(right)) {
             (Category::Number, Category::Number) => number_type(left, right),

@@ -11,6 +11,7 @@ use super::expression::{Expression, Origin, collated};
 use super::ordering::{Direction, check_groupable, check_sortable, order_items, ordinal};
 use super::scope::{Place, Relations, Scope, folded};
 use super::select::{Output, SelectText};
+use super::volatile::{draws, fenced, on_demand};
 use crate::{PgType, SqlError, SqlState, TypeUse};
 
 /// A column of a finished query.
@@ -139,8 +140,15 @@ impl Analyzer<'_> {
             let order = combined_order(order_by, &outputs)?;
             sql.push_str(&format!(" ORDER BY {order}"));
         }
-        let limit = self.limit(query, parent)?;
-        let sql = with + &sql;
+        let mut limit = self.limit(query, parent)?;
+        let mut sql = with + &sql;
+        if limit.contains(" OFFSET ") && sql.contains("rung_nextval") {
+            // PostgreSQL also draws for the rows that it skips.
+            sql = on_demand(&fenced(sql + " LIMIT -1"));
+        } else if limit.is_empty() && !order_by.is_empty() && draws(&sql) {
+            // Otherwise SQLite merges it into a fence, and evaluates a sort key twice.
+            limit.push_str(" LIMIT -1");
+        }
         self.top_rows = sorting.and_then(|it| it.top_rows(&sql, &limit, self.catalog));
         Ok(QueryText { sql: sql + &limit, columns })
     }

@@ -7,11 +7,13 @@ use sqlparser::ast::{
 
 use super::Analyzer;
 use super::calls::{contains_aggregate, contains_window};
-use super::casts::Conversion;
-use super::expression::{Expression, collated};
+use super::casts::{Conversion, category};
+use super::expression::{Expression, Form, collated};
 use super::ordering::{Sorting, check_groupable, check_sortable, ordinal};
 use super::scope::{Grouping, Place, Relations, Scope, VisibleColumn, folded, name_parts};
 use super::table_functions::set_returning;
+use super::volatile::{draws, draws_directly, on_demand, repeatable};
+use crate::schema::sqlite_text::storage;
 use crate::{PgType, SqlError, SqlState, TypeUse};
 
 /// A column of a query whose type may still be decided.
@@ -36,6 +38,8 @@ pub(crate) struct SelectText {
     /// DISTINCT ON: the keys, by which only the first row is kept.
     pub distinct_on: Vec<String>,
     pub sorting: Option<Box<Sorting>>,
+    /// The columns that are computed after sorting, with the inner select list that each needs.
+    pub postponed: Vec<(usize, Vec<String>)>,
 }
 
 impl Analyzer<'_> {
@@ -50,6 +54,9 @@ impl Analyzer<'_> {
         let mut from = self.relations_of(&select.from, parent)?;
         let functions = self.functions_as_tables(select, &mut from, parent)?;
         let has_functions = !functions.is_empty();
+        if !has_functions && from.relations.relations.len() == 1 && from.sql.starts_with('(') {
+            from.sql = on_demand(&from.sql);
+        }
         let mut functions = functions.into_iter();
         let relations = from.relations;
         let scope = Scope::new(&relations, Place::Where, parent);
@@ -97,7 +104,8 @@ impl Analyzer<'_> {
                 let key = self.settle(key)?;
                 let base = key.base().clone();
                 check_groupable(&base)?;
-                text.distinct_on.push(collated(&self.sql_of(key)?, &base));
+                text.distinct_on
+                    .push(collated(&repeatable(self.sql_of(key)?, "DISTINCT ON")?, &base));
             }
         }
         text.order = self.select_order(order_by, &text, scope.at(Place::OrderBy))?;
@@ -114,6 +122,9 @@ impl Analyzer<'_> {
                 clause: format!(" ORDER BY {}", text.order.join(", ")),
                 has_where: select.selection.is_some(),
             }));
+        }
+        if !order_by.is_empty() && !text.distinct && text.distinct_on.is_empty() {
+            self.postpone(&mut text, scope)?;
         }
         Ok(text)
     }
@@ -270,7 +281,7 @@ impl Analyzer<'_> {
             let expression = self.settle(expression)?;
             let base = expression.base().clone();
             check_groupable(&base)?;
-            let sql = self.sql_of(expression)?;
+            let sql = repeatable(self.sql_of(expression)?, "GROUP BY")?;
             texts.push(collated(&sql, &base));
             grouping.columns.push(sql);
             grouping.keys.push(key);
@@ -332,12 +343,13 @@ impl Analyzer<'_> {
     ) -> Result<Vec<String>, SqlError> {
         let mut order = Vec::with_capacity(order_by.len());
         for item in order_by {
-            if let Some(index) = output_index(&item.expr, &text.columns, "ORDER BY")? {
+            let same = |output: &Output| output.source.as_ref() == Some(&item.expr);
+            let drawn = text.columns.iter().position(same).filter(|_| draws_directly(&item.expr));
+            if let Some(index) = output_index(&item.expr, &text.columns, "ORDER BY")?.or(drawn) {
                 let column = &text.columns[index].expression;
                 order.push(self.output_order(column, index, item, text)?);
                 continue;
             }
-            let same = |output: &Output| output.source.as_ref() == Some(&item.expr);
             let expression = self.expression(&item.expr, scope)?;
             let is_output = text
                 .columns
@@ -362,7 +374,7 @@ impl Analyzer<'_> {
         text: &SelectText,
     ) -> Result<String, SqlError> {
         if !text.distinct_on.is_empty() {
-            return self.order_text(column.clone(), &item.options);
+            return repeatable(self.order_text(column.clone(), &item.options)?, "DISTINCT ON");
         }
         let base = match column.base() {
             PgType::Unknown => &PgType::Text,
@@ -376,13 +388,26 @@ impl Analyzer<'_> {
     /// SQLite's text of a SELECT whose columns have these types.
     pub fn select_text(
         &mut self,
-        select: SelectText,
+        mut select: SelectText,
         types: &[TypeUse],
         why: Conversion,
     ) -> Result<String, SqlError> {
         let mut items = Vec::with_capacity(select.columns.len().max(1));
         for (index, (output, target)) in select.columns.into_iter().zip(types).enumerate() {
-            let is_column = output.expression.origin.is_some();
+            // An assignment converts after sorting: 9 precedes 10 also on its way into a text column.
+            if let Form::Sql(sql) = &output.expression.form
+                && category(output.expression.base()) != category(&target.base)
+                && !draws(sql)
+            {
+                let own = collated(&format!("ifnull({sql}, NULL)"), output.expression.base());
+                let number = (index + 1).to_string();
+                let keys =
+                    select.order.iter_mut().filter(|it| it.split(' ').next() == Some(&number));
+                keys.for_each(|key| key.replace_range(..number.len(), &own));
+            }
+            // The tables of earlier releases lack some collations.
+            let is_column = output.expression.origin.is_some()
+                && storage(&target.base).1 == target.base.collation();
             let converted = self.convert_output(output.expression, target, why, &output.name)?;
             let sql = self.sql_of(converted)?;
             let sql = if is_column { sql } else { collated(&sql, &target.base) };
@@ -396,6 +421,15 @@ impl Analyzer<'_> {
             [] => String::new(),
             order => format!(" ORDER BY {}", order.join(", ")),
         };
+        if !select.postponed.is_empty() {
+            let mut outer: Vec<String> = (1..=items.len()).map(|n| format!("c{n}")).collect();
+            for (index, inputs) in select.postponed {
+                outer[index] = std::mem::replace(&mut items[index], "NULL".to_owned());
+                items.extend(inputs);
+            }
+            let inner = format!("SELECT {}{}{order}", items.join(", "), select.rest);
+            return Ok(format!("SELECT {} FROM ({inner} LIMIT -1 OFFSET 0)", outer.join(", ")));
+        }
         if select.distinct_on.is_empty() {
             return Ok(format!("SELECT {distinct}{}{}{order}", items.join(", "), select.rest));
         }

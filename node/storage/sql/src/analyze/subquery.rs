@@ -10,6 +10,7 @@ use super::query::QueryText;
 use super::scope::{Scope, folded};
 use super::translate::{truth, unnested};
 use super::types::type_use;
+use super::volatile::{draws_directly, fenced, on_demand, refusal};
 use crate::values::array::MAX_DIMENSIONS;
 use crate::{PgType, SqlError, SqlState, TypeUse};
 
@@ -25,7 +26,7 @@ impl Analyzer<'_> {
     ) -> Result<Expression, SqlError> {
         let inner = self.query(query, Some(&scope))?;
         let not = if negated { "NOT " } else { "" };
-        Ok(truth(format!("({not}EXISTS ({}))", inner.sql)))
+        Ok(truth(format!("({not}EXISTS ({}))", on_demand(&fenced(inner.sql)))))
     }
 
     pub fn scalar_subquery(
@@ -122,6 +123,11 @@ impl Analyzer<'_> {
         is_any: bool,
         scope: Scope<'_>,
     ) -> Result<Expression, SqlError> {
+        // Unless it becomes IN, the left side is repeated. An array is read by a subquery.
+        let is_in = matches!((name, is_any), ("=", true) | ("<>", false));
+        if draws_directly(right) || !is_in && draws_directly(left) {
+            return Err(refusal("ANY or ALL"));
+        }
         if let Expr::Subquery(query) = unnested(right) {
             match (name, is_any) {
                 ("=", true) => return self.in_subquery(left, query, false, scope),
@@ -134,7 +140,7 @@ impl Analyzer<'_> {
             };
             let left = self.expression(left, scope)?;
             let element = Expression::typed("c1", column.data_type.clone());
-            return self.quantified_over(left, name, element, &inner.sql, is_any);
+            return self.quantified_over(left, name, element, &fenced(inner.sql), is_any);
         }
         let left = self.expression(left, scope)?;
         if let Some(items) = self.written_out(right, scope)? {
@@ -236,7 +242,7 @@ impl Analyzer<'_> {
     ) -> Result<Expression, SqlError> {
         let left_base = match left.base() {
             PgType::Unknown => PgType::Text,
-            PgType::Varchar | PgType::Char | PgType::Name => PgType::Text,
+            PgType::Varchar | PgType::Name => PgType::Text,
             base => base.clone(),
         };
         let target = TypeUse { base: PgType::Array(Box::new(left_base.clone())), modifier: -1 };

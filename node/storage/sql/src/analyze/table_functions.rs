@@ -10,6 +10,7 @@ use super::resolve::{Resolved, resolve};
 use super::scope::{Place, Relations, Scope, ScopeColumn, folded, schema_and_name};
 use super::subquery::array_item;
 use super::translate::unnested;
+use super::volatile::{fenced, repeatable};
 use crate::signature::{FunctionKind, Signatures};
 use crate::{PgType, SqlError, TypeUse};
 
@@ -26,7 +27,7 @@ impl Analyzer<'_> {
     ) -> Result<FromText, SqlError> {
         let (_, function) = schema_and_name(name)?;
         let scope = Scope::new(before, Place::FunctionInFrom, parent);
-        let arguments = self.function_arguments(args, scope)?;
+        let arguments = self.plain_arguments(args, scope)?;
         let types: Vec<PgType> = arguments.iter().map(|one| one.base().clone()).collect();
         let signatures = Signatures::get().named(&function);
         let tables = signatures.iter().filter(|s| s.kind == FunctionKind::Table);
@@ -58,7 +59,8 @@ impl Analyzer<'_> {
                 let value = self.settle(value)?;
                 let name = alias_name.clone().unwrap_or_else(|| function.clone());
                 let column = plain_column(name, format!("{own}.c1"), value.data_type.clone());
-                (format!("(SELECT {} AS c1) AS {own}", self.sql_of(value)?), vec![column])
+                let row = fenced(format!("SELECT {} AS c1", self.sql_of(value)?));
+                (format!("({row}) AS {own}"), vec![column])
             }
             Err(failure) => return Err(super::calls::no_function(&function, &types, &failure)),
         };
@@ -118,7 +120,7 @@ impl Analyzer<'_> {
                     &super::resolve::Failure::None,
                 ));
             };
-            let sql = format!("rung_array_flat({})", self.sql_of(array)?);
+            let sql = format!("rung_array_flat({})", repeatable(self.sql_of(array)?, "unnest")?);
             lengths.push(format!("ifnull(json_array_length({sql}), 0)"));
             columns.push(ScopeColumn {
                 name: "unnest".to_owned(),
@@ -186,7 +188,7 @@ impl Analyzer<'_> {
         let mut lengths = Vec::with_capacity(functions.len());
         for function in functions {
             let (length, value) = self.array_in_step(*function, &own, scope)?;
-            lengths.push(length);
+            lengths.push(repeatable(length, "several set-returning functions")?);
             values.push(value);
         }
         let sql = format!("rung_series(0, max({}) - 1, 1) AS {own}", lengths.join(", "));
@@ -202,7 +204,7 @@ impl Analyzer<'_> {
         scope: Scope<'_>,
     ) -> Result<(String, Expression), SqlError> {
         let (_, function) = schema_and_name(name)?;
-        let mut arguments = self.function_arguments(args, scope)?.into_iter();
+        let mut arguments = self.plain_arguments(args, scope)?.into_iter();
         let (array, dimension) = match (function.as_str(), args.len()) {
             ("unnest" | "_pg_expandarray", 1) | ("generate_subscripts", 2) => {
                 (arguments.next(), arguments.next())

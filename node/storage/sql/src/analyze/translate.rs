@@ -4,9 +4,10 @@ use sqlparser::ast::{CaseWhen, CastKind, Expr, Interval, TypedString, UnaryOpera
 
 use super::Analyzer;
 use super::casts::{Conversion, common_type};
-use super::expression::{Expression, Form};
+use super::expression::{Expression, Form, collated};
 use super::scope::{Found, Place, Scope, folded, missing_relation};
 use super::types::type_use;
+use super::volatile::{draws_directly, for_each_row, refusal};
 use crate::statement::LiteralKind;
 use crate::{PgType, SqlError, SqlState, TypeUse, collations};
 
@@ -136,7 +137,7 @@ impl Analyzer<'_> {
         scope: Scope<'_>,
     ) -> Result<String, SqlError> {
         let expression = self.expression(expr, scope)?;
-        self.boolean(expression, clause)
+        Ok(for_each_row(self.boolean(expression, clause)?, expr, scope))
     }
 
     pub fn boolean(&mut self, expression: Expression, clause: &str) -> Result<String, SqlError> {
@@ -318,13 +319,25 @@ impl Analyzer<'_> {
     ) -> Result<Expression, SqlError> {
         let mut tests = Vec::with_capacity(conditions.len());
         let mut results = Vec::with_capacity(conditions.len() + 1);
+        let drawn = operand.filter(|it| draws_directly(it));
+        let (drawn, mut subject) = (drawn.map(|it| self.expression(it, scope)).transpose()?, None);
         for when in conditions {
-            tests.push(match operand {
-                Some(operand) => {
+            tests.push(match (operand, drawn.clone()) {
+                // SQLite's own form evaluates the operand once, but compares it as one type.
+                (_, Some(left)) => {
+                    let right = self.expression(&when.condition, scope)?;
+                    let (left, right, base) = self.comparable(left, "=", right)?;
+                    let left = collated(&left, &base);
+                    if subject.replace(left.clone()).is_some_and(|other| other != left) {
+                        return Err(refusal("a CASE that compares different types"));
+                    }
+                    right
+                }
+                (Some(operand), None) => {
                     let equal = self.compare_exprs(operand, "=", &when.condition, scope)?;
                     self.sql_of(equal)?
                 }
-                None => self.condition(&when.condition, "CASE/WHEN", scope)?,
+                (None, None) => self.condition(&when.condition, "CASE/WHEN", scope)?,
             });
             results.push(self.expression(&when.result, scope)?);
         }
@@ -332,7 +345,7 @@ impl Analyzer<'_> {
             results.push(self.expression(otherwise, scope)?);
         }
         let (results, data_type) = self.unify(results, "CASE")?;
-        let mut text = String::from("(CASE");
+        let mut text = subject.map_or_else(|| "(CASE".to_owned(), |it| format!("(CASE {it}"));
         for (test, result) in tests.iter().zip(&results) {
             text.push_str(&format!(" WHEN {test} THEN {result}"));
         }

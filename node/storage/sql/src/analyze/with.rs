@@ -4,6 +4,7 @@ use sqlparser::ast::{Cte, CteAsMaterialized, Query, SetExpr, SetOperator};
 
 use super::Analyzer;
 use super::casts::{Conversion, common_type};
+use super::expression::is_volatile;
 use super::ordering::check_groupable;
 use super::query::{NamedQuery, QueryColumn, QueryText, set_operator};
 use super::scope::{Scope, folded, schema_and_name};
@@ -19,7 +20,7 @@ impl Analyzer<'_> {
         let Some(with) = &query.with else { return Ok(String::new()) };
         let mut parts = Vec::with_capacity(with.cte_tables.len());
         for cte in &with.cte_tables {
-            parts.push(self.named_query(cte, with.recursive, parent)?);
+            parts.push(self.named_query(cte, query, parent)?);
         }
         Ok(format!("WITH {} ", parts.join(", ")))
     }
@@ -27,7 +28,7 @@ impl Analyzer<'_> {
     fn named_query(
         &mut self,
         cte: &Cte,
-        may_recurse: bool,
+        reader: &Query,
         parent: Option<&Scope<'_>>,
     ) -> Result<String, SqlError> {
         let name = folded(&cte.alias.name);
@@ -35,7 +36,9 @@ impl Analyzer<'_> {
             cte.alias.columns.iter().map(|column| folded(&column.name)).collect();
         self.alias_count += 1;
         let sql_name = format!("w{}", self.alias_count);
-        let text = if may_recurse && mentions(&cte.query, &name) {
+        let may_recurse = reader.with.as_ref().is_some_and(|it| it.recursive);
+        let is_recursive = may_recurse && mentions(&cte.query, &name);
+        let text = if is_recursive {
             self.recursive_query(&cte.query, &name, &sql_name, &renamed, parent)?
         } else {
             self.query(&cte.query, parent)?
@@ -43,6 +46,7 @@ impl Analyzer<'_> {
         let columns = named_columns(&text, &renamed, &name)?;
         let positions: Vec<String> = (1..=columns.len()).map(|n| format!("c{n}")).collect();
         let hint = match cte.materialized {
+            _ if is_volatile(&text.sql) && !(is_recursive && has_limit(reader)) => "MATERIALIZED ",
             Some(CteAsMaterialized::Materialized) => "MATERIALIZED ",
             Some(CteAsMaterialized::NotMaterialized) => "NOT MATERIALIZED ",
             None => "",
@@ -156,6 +160,11 @@ fn named_columns(
             (name.clone(), column.data_type.clone())
         })
         .collect())
+}
+
+/// A recursive query may be endless without a limit of its reader, so it cannot be materialized.
+fn has_limit(query: &Query) -> bool {
+    [" LIMIT ", " FETCH "].iter().any(|word| query.to_string().contains(word))
 }
 
 /// Whether a query reads from a relation of this name.

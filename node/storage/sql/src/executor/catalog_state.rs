@@ -1,5 +1,7 @@
 //! Whether the catalog that was read is still the one that the connection sees.
 
+mod upgrade;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 

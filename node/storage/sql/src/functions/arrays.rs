@@ -5,9 +5,10 @@ use rusqlite::types::Value;
 use super::call::{
     Call, Function, Manner::Pure, Manner::Stable, Manner::Strict, Outcome, boolean, int, text,
 };
+use crate::collations::compare_elements;
 use crate::signature::Lines;
-use crate::values::array::{ArrayValue, compare_items};
-use crate::values::{encode, numeric};
+use crate::values::array::ArrayValue;
+use crate::values::encode;
 use crate::{SqlError, SqlState};
 
 pub(crate) const OPERATORS: Lines = &[
@@ -169,19 +170,11 @@ pub(crate) const CALLS: &[Function] = &[
     ("rung_string_to_array", 3, Pure, from_string),
 ];
 
-type Equality = fn(&Value, &Value) -> bool;
-
 /// How elements of an array, whose type is an argument, are equal.
-fn equality(call: &Call<'_>, index: usize) -> Result<Equality, SqlError> {
+fn equality(call: &Call<'_>, index: usize) -> Result<impl Fn(&Value, &Value) -> bool, SqlError> {
     let data_type = call.pg_type(index)?;
-    let is_numeric = data_type.element().unwrap_or(&data_type) == &crate::PgType::Numeric;
-    Ok(match is_numeric {
-        true => |left, right| match (left, right) {
-            (Value::Text(left), Value::Text(right)) => numeric::compare_stored(left, right).is_eq(),
-            _ => left == right,
-        },
-        false => |left, right| compare_items(left, right).is_eq(),
-    })
+    let element = data_type.element().unwrap_or(&data_type).clone();
+    Ok(move |left: &Value, right: &Value| compare_elements(&element, left, right).is_eq())
 }
 
 /// ARRAY[...] of values or of arrays: the first argument says which.

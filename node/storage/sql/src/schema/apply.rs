@@ -101,6 +101,7 @@ fn is_same_view(before: &Relation, after: &Relation) -> bool {
     };
     before.name == after.name
         && before.definition == after.definition
+        && before.row_format == after.row_format
         && names(before) == names(after)
 }
 
@@ -169,9 +170,21 @@ fn create_index(connection: &Connection, text: &str, name: &str) -> Result<(), S
     connection.execute_batch(text).map_err(|error| errors::of_new_index(error, name))
 }
 
+pub(super) fn reindex(connection: &Connection, name: &str) -> Result<(), SqlError> {
+    create_index(connection, &format!("REINDEX main.{}", quote(name)), name)
+}
+
+/// Whether an index's entries were computed by another translation than the current one.
+fn is_outdated(change: &Change<'_>, table: &Relation, index: &Index) -> Result<bool, SqlError> {
+    let text = sqlite_text::index(table, index, change.before, change.context)?;
+    let query = "SELECT sql <> ?2 FROM sqlite_schema WHERE type = 'index' AND name = ?1";
+    let differs = change.connection.query_row(query, [&index.name, &text], |row| row.get(0));
+    differs.map_err(crate::catalog_store::store_error)
+}
+
 /// Gives tables and their indexes new texts, names included.
 fn rewrite(change: &Change<'_>, pairs: &[&Pair<'_>]) -> Result<(), SqlError> {
-    let mut entries = Vec::new();
+    let (mut entries, mut outdated) = (Vec::new(), Vec::new());
     for pair in pairs {
         let (before, after) = (pair.before, pair.after);
         entries.push(Entry {
@@ -192,10 +205,12 @@ fn rewrite(change: &Change<'_>, pairs: &[&Pair<'_>]) -> Result<(), SqlError> {
             if let Some(old) = before.indexes.iter().find(same) {
                 let text = sqlite_text::index(after, index, &change.after, change.context)?;
                 entries.push(index_entry(&old.name, &index.name, after, text));
+                outdated.extend(is_outdated(change, before, old)?.then_some(&index.name));
             }
         }
     }
-    schema_table::rewrite(change.connection, &entries)
+    schema_table::rewrite(change.connection, &entries)?;
+    outdated.into_iter().try_for_each(|name| reindex(change.connection, name))
 }
 
 fn index_entry(old: &str, name: &str, table: &Relation, text: String) -> Entry {

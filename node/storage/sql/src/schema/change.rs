@@ -20,6 +20,8 @@ pub(crate) struct CatalogFormats {
     pub hides_columns: bool,
     /// See [`crate::Executor::set_omits_clauses`].
     pub omits_clauses: bool,
+    /// See [`crate::Executor::set_omits_collations`].
+    pub omits_collations: bool,
 }
 
 /// Statements change `after`; [`super::apply`] then makes SQLite's schema follow.
@@ -81,6 +83,11 @@ impl<'a> Change<'a> {
         match self.formats.omits_clauses {
             true => relation.declared = Declared::default(),
             false => declared::prune(&mut relation),
+        }
+        if relation.kind == RelationKind::View
+            || self.before.relation_by_oid(relation.oid).is_none()
+        {
+            relation.row_format.has_collations = !self.formats.omits_collations;
         }
         self.after.relations.insert(relation.name.clone(), Arc::new(relation));
     }

@@ -27,7 +27,8 @@ pub(super) fn decide(change: &mut Change<'_>) -> Result<BTreeSet<u32>, SqlError>
             adapt(change, before, &mut after)?;
         }
         if !keeps_rows(change, before, &after) {
-            after.row_format = RowFormat::default();
+            let has_collations = after.row_format.has_collations;
+            after.row_format = RowFormat { has_collations, ..RowFormat::default() };
             rebuilt.insert(after.oid);
         }
         change.put(after);
@@ -86,6 +87,7 @@ fn keeps_rows(change: &Change<'_>, before: &Relation, after: &Relation) -> bool 
         None => dropped.contains(&old.number),
         Some(new) => {
             storage(&old.data_type.base) == storage(&new.data_type.base)
+                && old.data_type.base.collation() == new.data_type.base.collation()
                 && old.generated == new.generated
                 && (!new.generated || old.default == new.default)
                 && !change.values.contains_key(&(after.oid, new.number))

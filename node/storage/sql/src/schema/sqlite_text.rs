@@ -8,7 +8,7 @@
 
 use sqlparser::ast::Expr;
 
-use super::names::{self, quote};
+use super::names::quote;
 use super::translate;
 use crate::analyze;
 use crate::parse::{parse_expression, parse_query};
@@ -30,7 +30,7 @@ pub(super) enum Layout {
     Hidden,
 }
 
-/// SQLite's type and collation for values of a type.
+/// SQLite's type for values of a type, and the collation that it has in every release.
 pub(crate) fn storage(data_type: &PgType) -> (&'static str, Option<&'static str>) {
     match data_type {
         PgType::Bool
@@ -149,7 +149,8 @@ fn column(
     if let Some(literal) = relation.row_format.missing.get(&column.number) {
         text.extend([" DEFAULT ", literal]);
     }
-    if let Some(collation) = collation {
+    let by_value = column.data_type.base.collation().filter(|_| relation.row_format.has_collations);
+    if let Some(collation) = by_value.or(collation) {
         text.push_str(" COLLATE ");
         text.push_str(collation);
     }
@@ -216,9 +217,18 @@ pub(super) fn index(
     catalog: &Catalog,
     context: &Context,
 ) -> Result<String, SqlError> {
-    let translate = |text: &str| match parse_expression(text)? {
-        Expr::Identifier(column) => Ok(quote(&names::ident(&column))),
-        expression => translate::expression(&expression, relation, catalog, context),
+    // A substitute for GIN or GiST serves no comparison, and ordering by bytes is much cheaper.
+    let method = relation.declared.indexes.get(&index.oid).and_then(|it| it.method.as_deref());
+    let is_inverted = !index.unique && matches!(method, Some("gin" | "gist"));
+    let translate = |text: &str| -> Result<String, SqlError> {
+        let key = parse_expression(text)?;
+        let base = analyze::type_of_expression(&key, Some(relation), catalog, context)?.base;
+        let sql = translate::expression(&key, relation, catalog, context)?;
+        Ok(match base.collation().filter(|_| relation.row_format.has_collations) {
+            Some(_) if is_inverted && storage(&base).1.is_none() => sql + " COLLATE BINARY",
+            Some(name) if !matches!(key, Expr::Identifier(_)) => format!("{sql} COLLATE {name}"),
+            _ => sql,
+        })
     };
     let mut keys = Vec::with_capacity(index.keys.len());
     for key in &index.keys {
@@ -259,7 +269,12 @@ pub(super) fn view(
     context: &Context,
 ) -> Result<String, SqlError> {
     let query = parse_query(relation.definition.as_deref().unwrap_or_default())?;
-    let translated = analyze::translate_query(&query, catalog, context)?;
+    let mut translated = analyze::translate_query(&query, catalog, context)?;
+    let has_collations = relation.row_format.has_collations;
+    // Earlier releases lack these collations.
+    for name in ["interval", "jsonb", "bpchar"].iter().filter(|_| !has_collations) {
+        translated.text = translated.text.replace(&format!("rung_{name}_array"), "rung_array");
+    }
     let columns: Vec<String> = relation.columns.iter().map(|c| c.name.clone()).collect();
     Ok(format!(
         "CREATE VIEW {} ({}) AS {}",

@@ -112,9 +112,10 @@ pub fn compare_items(left: &Value, right: &Value) -> Ordering {
     };
     match (left, right) {
         (Value::Integer(left), Value::Integer(right)) => left.cmp(right),
-        (Value::Real(left), Value::Real(right)) => left.total_cmp(right),
-        (Value::Integer(left), Value::Real(right)) => (*left as f64).total_cmp(right),
-        (Value::Real(left), Value::Integer(right)) => left.total_cmp(&(*right as f64)),
+        // Adding zero turns -0 into 0.
+        (Value::Real(left), Value::Real(right)) => (left + 0.0).total_cmp(&(right + 0.0)),
+        (Value::Integer(left), Value::Real(right)) => (*left as f64).total_cmp(&(right + 0.0)),
+        (Value::Real(left), Value::Integer(right)) => (left + 0.0).total_cmp(&(*right as f64)),
         (Value::Text(left), Value::Text(right)) => left.cmp(right),
         (Value::Blob(left), Value::Blob(right)) => left.cmp(right),
         _ => rank(left).cmp(&rank(right)),

@@ -251,7 +251,12 @@ impl PgType {
             Self::Jsonb => Some("rung_jsonb"),
             Self::Array(element) => match element.as_ref() {
                 Self::Numeric => Some("rung_numeric_array"),
-                _ => Some("rung_array"),
+                Self::Interval => Some("rung_interval_array"),
+                Self::Jsonb => Some("rung_jsonb_array"),
+                Self::Char => Some("rung_bpchar_array"),
+                // The stored form of zero has a sign.
+                Self::Float4 | Self::Float8 => Some("rung_array"),
+                _ => None,
             },
             _ => None,
         }

@@ -85,6 +85,69 @@ fn rebuilt_indexes_are_read_once_the_cluster_is_upgraded() {
     session.executor.migrate_regex_indexes(true).expect("another call writes nothing");
 }
 
+/// A database of a release that compared `jsonb` by its bytes, and read `-n ^ 2` as `-(n ^ 2)`.
+fn with_outdated_relations() -> Session {
+    let mut session = Session::new();
+    session.executor.set_omits_collations(true);
+    let answer = session.answer(
+        "CREATE TABLE keyed (v jsonb PRIMARY KEY, n int UNIQUE);
+        CREATE TABLE child (v jsonb REFERENCES keyed, n int);
+        CREATE TABLE twice (v jsonb UNIQUE);
+        CREATE INDEX squares ON child ((-(n ^ 2)));
+        CREATE VIEW powers AS SELECT -(n ^ 2) AS p FROM child;
+        INSERT INTO keyed SELECT to_jsonb(n), n FROM generate_series(1, 500) n;
+        INSERT INTO child VALUES ('10', 3);
+        INSERT INTO twice VALUES ('5'), ('5.0')",
+    );
+    assert_eq!(answer.last().unwrap(), "INSERT 0 2");
+    let unparenthesize = "UPDATE _rung_relations SET body = replace(body, '-(n ^ 2)', '-n ^ 2');
+        UPDATE _rung_meta SET value = value + 1 WHERE key = 'version'";
+    session.executor.connection().execute_batch(unparenthesize).unwrap();
+    session
+}
+
+fn assert_intact(session: &Session) {
+    let check = |row: &rusqlite::Row<'_>| row.get::<_, String>(0);
+    let result = session.executor.connection().query_row("PRAGMA integrity_check", [], check);
+    assert_eq!(result.unwrap(), "ok");
+}
+
+#[test]
+fn an_upgrade_rebuilds_outdated_relations_and_reports_duplicates() {
+    let mut session = with_outdated_relations();
+    assert!(session.executor.upgrade_relations().unwrap().is_none());
+    session.executor.set_omits_collations(false);
+    session.answer("BEGIN");
+    let failures = session.executor.upgrade_relations().unwrap().unwrap();
+    session.answer("COMMIT");
+    let [(table, error)] = &failures[..] else { panic!("{failures:?}") };
+    assert_eq!((&**table, error.constraint.as_deref()), ("twice", Some("twice_v_key")));
+    assert_intact(&session);
+    for (statement, expected) in [
+        ("INSERT INTO keyed VALUES ('10.0') ON CONFLICT (v) DO NOTHING", "INSERT 0 0"),
+        ("SELECT n FROM keyed WHERE v = '99.0'", "n 99 SELECT 1"),
+        ("INSERT INTO child VALUES ('10.0', NULL)", "INSERT 0 1"),
+        ("SELECT p FROM powers WHERE p = 9", "p 9 SELECT 1"),
+        ("SELECT count(*) FROM twice WHERE v = '5'", "count 2 SELECT 1"),
+        ("SELECT count(*) FROM (SELECT DISTINCT v FROM twice) d", "count 1 SELECT 1"),
+        ("ALTER TABLE twice ADD n int", "ALTER TABLE"),
+        ("DELETE FROM twice WHERE v::text = '5.0'", "DELETE 1"),
+    ] {
+        assert_eq!(session.answer(statement).join(" "), expected, "{statement}");
+    }
+    session.answer("BEGIN");
+    assert!(session.executor.upgrade_relations().unwrap().unwrap().is_empty());
+    assert!(session.answer("INSERT INTO twice VALUES ('5.00')")[0].starts_with("ERROR 23505"));
+}
+
+#[test]
+fn altering_an_outdated_table_rebuilds_an_index_whose_translation_changes() {
+    let mut session = with_outdated_relations();
+    assert_eq!(session.answer("ALTER TABLE child RENAME v TO w"), ["ALTER TABLE"]);
+    assert_intact(&session);
+    assert_eq!(session.answer("SELECT n FROM child WHERE -n ^ 2 = 9"), ["n", "3", "SELECT 1"]);
+}
+
 #[test]
 fn correlated_lookups_in_changed_data_take_linear_time() {
     let mut session = with_table();

@@ -155,6 +155,7 @@ fn sampled_counts_are_close_to_those_of_a_full_analysis() {
 fn adding_and_dropping_columns_writes_no_rows() {
     for key in ["", ", PRIMARY KEY (a)", ", PRIMARY KEY (a, b)"] {
         let mut session = Session::new();
+        session.executor.set_omits_collations(true);
         run(&mut session, &format!("CREATE TABLE t (a int, x int, b int, y int {key})"));
         run(
             &mut session,

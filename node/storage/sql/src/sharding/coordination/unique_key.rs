@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sqlparser::ast::{self, AssignmentTarget, ConflictTarget, Expr, ObjectName, SetExpr};
 
 use super::OnConflict;
-use crate::analyze::{Tag, quoted, translate_expression};
+use crate::analyze::{Tag, collated, quoted, translate_expression, type_of_expression};
 use crate::parse::parse_expression;
 use crate::schema::names::{ident, quote_if_needed};
 use crate::schema::sqlite_text::split_key;
@@ -105,10 +105,10 @@ impl UniqueKey {
 }
 
 fn translate(text: &str, table: &Relation, catalog: &Catalog) -> Result<String, SqlError> {
-    match parse_expression(text)? {
-        Expr::Identifier(column) => Ok(quoted(&ident(&column))),
-        other => translate_expression(&other, Some(table), catalog, &Context::new("", "")),
-    }
+    let (key, table, context) = (parse_expression(text)?, Some(table), &Context::new("", ""));
+    let sql = translate_expression(&key, table, catalog, context)?;
+    let base = type_of_expression(&key, table, catalog, context)?.base;
+    Ok(if matches!(key, Expr::Identifier(_)) { sql } else { collated(&sql, &base) })
 }
 
 fn last_name(name: &ObjectName) -> Option<String> {
