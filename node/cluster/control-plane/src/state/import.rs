@@ -26,12 +26,18 @@ pub struct ImportRecord {
     pub has_slot: bool,
     /// The SQL that lifts the fence. It is recorded before the source is fenced.
     pub undo: Option<String>,
+    /// The position in the source's WAL at the switch. The copy may lack any later write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switch_position: Option<u64>,
     pub problem: Option<Failure>,
     pub failure: Option<Failure>,
     pub warnings: Vec<String>,
 }
 
 impl ImportRecord {
+    /// The first cluster format with `switch_position`, and with foreign keys that an import splits.
+    pub const SWITCH_FORMAT: u32 = 22;
+
     pub fn is_writable(&self) -> bool {
         self.phase == ImportPhase::Finished || self.phase == ImportPhase::Canceled && self.open
     }
