@@ -4,6 +4,8 @@
 
 mod address;
 mod check;
+mod compare;
+mod fenced;
 mod load;
 mod schema;
 mod session;

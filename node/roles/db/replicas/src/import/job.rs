@@ -162,7 +162,14 @@ impl Job {
                 failure.next("cancel the import, and start it again"),
             ));
         }
+        if self.has_switch_format() {
+            target.split_foreign_keys().await?;
+        }
         Ok(target)
+    }
+
+    fn has_switch_format(&self) -> bool {
+        self.replicas.host.control.state().format >= ImportRecord::SWITCH_FORMAT
     }
 
     async fn copy(&self, service: &Service) -> Result<ImportRecord, ImportError> {
@@ -195,11 +202,11 @@ impl Job {
         failures: &mut u32,
     ) -> Result<ImportRecord, ImportError> {
         let target = self.subscriber().await?;
-        let (schema, mut source) = (target.copied_schema().await?, service.connect().await?);
+        let mut source = service.connect().await?;
         let (mut pending, mut polls) = (VecDeque::new(), 0_u64);
         loop {
             let began = Instant::now();
-            source.check_schema(&schema).await?;
+            target.check_schema(&mut source).await?;
             let delay = POLL_INTERVAL.max(began.elapsed() * IDLE_FACTOR).min(MAX_RETRY_DELAY);
             if target.follow(&mut source).await? {
                 *failures = 0;
@@ -231,8 +238,12 @@ impl Job {
     /// Does everything that is slow or may fail while the source still serves.
     async fn prepare(&self, service: &Service) -> Result<ImportRecord, ImportError> {
         let (target, mut source) = (self.subscriber().await?, self.exclusive(service).await?);
-        source.check_schema(&target.copied_schema().await?).await?;
+        target.check_schema(&mut source).await?;
         target.follow(&mut source).await?;
+        target.catch_up(&mut source, CATCH_UP_TIMEOUT).await?;
+        let report = |activity| self.progress.send_modify(|it| it.activity = activity);
+        Box::pin(target.comparison(service).await?.run(report)).await?;
+        self.progress.send_replace(ImportProgress::default());
         target.catch_up(&mut source, CATCH_UP_TIMEOUT).await?;
         let mut warnings = target.refresh_views().await?;
         warnings.retain(|it| !self.record.warnings.contains(it));
@@ -256,15 +267,17 @@ impl Job {
         if now_ms().saturating_sub(self.record.since_ms) > MAX_FENCE_AGE_MS {
             return Err(Problem("an outage interrupted the finish".to_owned()).into());
         }
-        let schema = target.copied_schema().await?;
+        let comparison = target.comparison(service).await?;
         target.follow(&mut source).await?;
         source.fence().await?;
         // Before the marker, because a prepared transaction could commit after it.
         source.check_writers().await?;
-        source.check_schema(&schema).await?;
-        target.catch_up(&mut source, FENCED_CATCH_UP_TIMEOUT).await?;
+        let schema = target.check_schema(&mut source).await?;
+        let position = target.catch_up(&mut source, FENCED_CATCH_UP_TIMEOUT).await?;
+        Box::pin(comparison.settle(&schema)).await?;
         source.check_writers().await?;
-        Ok(self.next(Phase::Opening))
+        let switch_position = self.has_switch_format().then_some(position);
+        Ok(ImportRecord { switch_position, ..self.next(Phase::Opening) })
     }
 
     /// Removes from the source what the import needs no more.
@@ -277,6 +290,9 @@ impl Job {
         };
         if let Some(undo) = next.undo.take_if(|_| next.phase != phase) {
             source.execute(&undo).await?;
+        }
+        if let Some(position) = self.record.switch_position {
+            source.check_late_writes(position).await?;
         }
         if phase != Phase::Unfencing {
             source.clean_up().await?;

@@ -172,10 +172,10 @@ async fn plan_here(
         let (service, _scratch) =
             service(&replicas, Some(&home), &record.options, &password).await?;
         let plan = async {
-            let schema = Target::connect(&home, &database).await?.copied_schema().await?;
+            let target = Target::connect(&home, &database).await?;
             let mut source = service.connect().await?;
             source.slot().await?;
-            source.check_schema(&schema).await?;
+            target.check_schema(&mut source).await?;
             source.check_writers().await?;
             source.plan_finish().await
         };
@@ -211,6 +211,14 @@ async fn plan_start(
                 (format!("{database} is not empty"), "--replace deletes its contents");
             plan.findings.push(finding(Severity::Problem, "target", message, next));
         }
+    }
+    let has_switched =
+        current(&replicas.host, database).is_ok_and(|it| it.phase == Phase::Finished);
+    if has_switched && source.is_fenced().await? {
+        let message = format!("the source is fenced and stale, because {database} has taken over");
+        let next = "import under another name; to discard all writes since the switch, first lift \
+            the fence with the SQL from --status";
+        plan.findings.push(finding(Severity::Problem, "target", message, next));
     }
     Ok(plan)
 }

@@ -42,5 +42,6 @@ WITH relations AS (
 )
 SELECT name, encode(substr(sha256(convert_to(string_agg(part, '' ORDER BY part COLLATE "C"), 'UTF8')), 1, 12), 'hex') AS definition,
     (SELECT relfilenode::int8 FROM pg_class WHERE oid = relation AND relkind = 'r') AS file,
-    (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = relation) AS columns
+    (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = relation) AS columns,
+    EXISTS (SELECT FROM pg_attribute WHERE attrelid = relation AND atthasmissing) AS has_missing
 FROM objects GROUP BY name, relation

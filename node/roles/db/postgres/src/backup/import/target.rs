@@ -8,6 +8,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use super::schema::Schema;
@@ -22,6 +24,7 @@ use crate::server::sql::Admin;
 
 /// The name of the subscription and of its owner.
 const NAME: &str = "rung_import";
+const STATE: &str = "information_schema.rung_import_schema";
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Drops the subscription of an import, if the server has one.
@@ -110,10 +113,24 @@ impl<'a> Target<'a> {
         self.admin.ask_long(&script).await.map(drop)
     }
 
-    /// The source's schema at the time of the dump.
-    pub async fn copied_schema(&self) -> Result<Schema, Problem> {
-        let json: String = self.admin.value("TABLE information_schema.rung_import_schema").await?;
-        serde_json::from_str(&json).map_err(|error| Problem::because("the stored schema", error))
+    /// A column of the one row that holds the import's state.
+    pub(super) async fn stored<T: DeserializeOwned>(&self, column: &str) -> Result<T, Problem> {
+        let json: String = self.admin.value(&format!("SELECT {column} FROM {STATE}")).await?;
+        serde_json::from_str(&json).map_err(|error| Problem::because("the stored state", error))
+    }
+
+    pub(super) async fn store(&self, column: &str, value: &impl Serialize) -> Result<(), Problem> {
+        let json = serde_json::to_string(value).map_err(|error| Problem::new(error.to_string()))?;
+        let script = format!(
+            "ALTER TABLE {STATE} ADD IF NOT EXISTS {column} text; UPDATE {STATE} SET {column} = {}",
+            literal(&json)
+        );
+        self.admin.ask(&script).await.map(drop)
+    }
+
+    /// Lets the subscription apply a `TRUNCATE` of partitioned tables. A repetition does nothing.
+    pub async fn split_foreign_keys(&self) -> Result<(), Problem> {
+        self.admin.ask_long(include_str!("split_keys.sql")).await.map(drop)
     }
 
     async fn worker(&self) -> Result<Option<String>, Problem> {
@@ -186,11 +203,24 @@ impl<'a> Target<'a> {
     }
 
     /// Returns when a majority of the replicas has every commit and sequence value of the source.
+    /// The result is a position in the source's WAL after those commits.
     pub async fn catch_up(
         &self,
         source: &mut Source<'_>,
         limit: Duration,
-    ) -> Result<(), ImportError> {
+    ) -> Result<u64, ImportError> {
+        let position = self.await_commits(source, limit).await?;
+        self.copy_sequences(source).await?;
+        self.admin.confirm_primary().await?;
+        Ok(position)
+    }
+
+    /// Returns when this server has every commit of the source so far.
+    pub(super) async fn await_commits(
+        &self,
+        source: &mut Source<'_>,
+        limit: Duration,
+    ) -> Result<u64, ImportError> {
         let (marker, deadline) = (source.marker().await?, Instant::now() + limit);
         while self.applied().await? < marker {
             if !self.check_worker().await? {
@@ -202,8 +232,7 @@ impl<'a> Target<'a> {
                 return Err(ImportError::refused("the copy did not catch up", why, next));
             }
         }
-        self.copy_sequences(source).await?;
-        Ok(self.admin.confirm_primary().await?)
+        Ok(marker)
     }
 
     pub async fn copy_sequences(&self, source: &mut Source<'_>) -> Result<(), ImportError> {
