@@ -66,7 +66,11 @@ class Lane:
         """Removes statements for as long as the violation remains, and describes it."""
         candidates = schedule.smaller()
         while smaller := next(candidates, None):
-            new_verdict, new_timeline = self.check(smaller, BLOCKED_SECONDS_IN_RERUNS)
+            try:
+                new_verdict, new_timeline = self.check(smaller, BLOCKED_SECONDS_IN_RERUNS)
+            except Exception as error:
+                error.add_note(f"while shrinking this failure: {verdict}\n{observed}")
+                raise
             if new_verdict == verdict:
                 schedule, observed, candidates = smaller, new_timeline, smaller.smaller()
         lines = [verdict]
