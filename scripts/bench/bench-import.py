@@ -62,7 +62,7 @@ def main() -> None:
         pause = writer.check(source.url("shop"), copy)
     print(f"PostgreSQL {release.split()[1]}, {size:.0f} MB, {options.nodes} nodes")
     print(f"pg_dump | pg_restore  {piped:6.1f} s  {size / piped:4.0f} MB/s")
-    print(f"ctl db import         {imported:6.1f} s  {size / imported:4.0f} MB/s")
+    print(f"ctl db import         {imported:6.1f} s  {size / imported:4.0f} MB/s  ({piped / imported:.2f} of that rate)")
     print(f"writes paused         {pause:6.2f} s  (none of {sum(map(len, writer.sides))} lost)")
     sys.exit(pause > MAX_PAUSE_SECONDS)
 

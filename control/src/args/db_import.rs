@@ -29,6 +29,9 @@ pub struct DbImportArguments {
     /// Create the source's roles, and keep their privileges and policies
     #[arg(long, group = "start")]
     pub keep_roles: bool,
+    /// Leave out these schemas, such as those of a hosting provider
+    #[arg(long, value_name = "SCHEMAS", value_delimiter = ',', group = "start")]
+    pub exclude_schema: Vec<String>,
     /// Confirm that the database's current contents will be lost
     #[arg(long, group = "start")]
     pub replace: bool,

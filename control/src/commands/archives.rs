@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rung_api::endpoints::InspectArchive;
-use rung_api::{ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Status};
+use rung_api::{ArchiveRequest, ArchiveSetting, Change, Consent, Engine, Locale, Status};
 use rung_proto::{Code, Failure, Role};
 use tokio::time::sleep;
 
@@ -85,6 +85,16 @@ pub fn starts_with(path: &Path, expected: &[u8]) -> bool {
         && magic == expected
 }
 
+/// The locale of a PostgreSQL dump, unless it sorts by bytes, as the default does. The dump's table
+/// of contents is not compressed, and describes the database before any other object.
+fn language_of_dump(path: &Path) -> Option<Locale> {
+    let mut start = Vec::new();
+    let file = starts_with(path, b"PGDMP").then(|| File::open(path))?.ok()?;
+    file.take(4096).read_to_end(&mut start).ok()?;
+    let locale = Locale::closest_to(Locale::name_in(&String::from_utf8_lossy(&start))?);
+    locale.filter(|it| matches!(it, Locale::Icu { .. }))
+}
+
 /// Creates a missing database, on the engine that can load `backup`: a file or an archive.
 pub async fn ensure(
     screen: &Screen,
@@ -95,8 +105,10 @@ pub async fn ensure(
     let status = client.status().await?;
     if !names(&status.db).iter().any(|known| known == database) {
         let name = database.to_owned();
-        // Only PostgreSQL's archives have this file.
-        let change = if starts_with(backup, b"PGDMP") || backup.join("system").is_file() {
+        let change = if let Some(locale) = language_of_dump(backup) {
+            Change::CreatePostgresDatabase { name, locale }
+        } else if starts_with(backup, b"PGDMP") || backup.join("system").is_file() {
+            // Only PostgreSQL's archives have this file.
             Change::CreateDatabaseOn { name, engine: Engine::Postgres }
         } else {
             Change::CreateDatabase { name }

@@ -105,6 +105,8 @@ async fn request(screen: &Screen, arguments: &DbImportArguments) -> Result<Impor
         replace: arguments.replace,
         accept_unlimited_wal: arguments.accept_unlimited_wal,
         accept_data_loss: arguments.accept_data_loss,
+        excluded_schemas: arguments.exclude_schema.clone(),
+        rehearse: arguments.dry_run,
     };
     Ok(ImportRequest::Start { options, password })
 }

@@ -199,7 +199,9 @@ impl Config {
                 .map(|(name, command)| worker(name, command, self.backlogs.get(name))),
         );
         if self.postgres {
-            sections.push("# Provides DATABASE_URL.\n[db]\nengine = \"postgres\"".into());
+            sections.push(
+                "# Provides DATABASE_URL.\n[db]\nengine = \"postgres\"\nlocale = \"en-US\"".into(),
+            );
         }
         if self.redis {
             sections.push("# Provides REDIS_URL.\n[redis]".into());

@@ -195,7 +195,9 @@ impl Repository<'_> {
         report.notes.extend(config.build_secrets.iter().map(|name| {
             format!("Give every build the same {name} with [image] secrets.\nOtherwise, open forms fail after a deploy.")
         }));
-        text.extend(config.postgres.then_some("\n[db]\nengine = \"postgres\"\n"));
+        text.extend(
+            config.postgres.then_some("\n[db]\nengine = \"postgres\"\nlocale = \"en-US\"\n"),
+        );
         text.extend(config.redis.then_some("\n[redis]\n"));
         let mut dirs = BTreeSet::from_iter(stage.volumes.clone());
         for dir in config.volume.iter().chain(&config.uploads).filter(|it| *it != PHP_SESSIONS) {

@@ -15,6 +15,8 @@ use crate::{Finding, Locale};
 
 /// The first cluster format with imports.
 pub const FORMAT: u32 = 21;
+/// The first one with [`ImportOptions::excluded_schemas`].
+pub const EXCLUSION_FORMAT: u32 = 22;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,6 +34,12 @@ pub struct ImportOptions {
     pub accept_unlimited_wal: bool,
     /// Accepts objects whose changes logical replication misses.
     pub accept_data_loss: bool,
+    /// The names of the schemas that are neither copied nor followed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub excluded_schemas: Vec<String>,
+    /// Makes the plan load the schema into a temporary server.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rehearse: bool,
 }
 
 impl ImportOptions {

@@ -54,6 +54,24 @@ pub enum Locale {
     Icu { language: [u8; 2], region: Option<[u8; 2]> },
 }
 
+impl Locale {
+    /// What `ctl init` writes for a new database.
+    pub const EN_US: Self = Self::Icu { language: *b"en", region: Some(*b"US") };
+
+    /// The locale that is closest to another server's, such as `de_DE.UTF-8`.
+    pub fn closest_to(name: &str) -> Option<Self> {
+        let language = name.split(['.', '@']).next()?.replace('_', "-");
+        name.parse().or_else(|_| language.parse()).ok()
+    }
+
+    /// The sort order in the first `CREATE DATABASE` of a dump, as its server named it.
+    pub fn name_in(dump: &str) -> Option<&str> {
+        let create = dump.split_once("CREATE DATABASE ")?.1.lines().next()?;
+        let value = |key| create.split_once(&format!(" {key} = '"))?.1.split('\'').next();
+        ["ICU_LOCALE", "BUILTIN_LOCALE", "LC_COLLATE", "LOCALE"].into_iter().find_map(value)
+    }
+}
+
 /// A string that names no supported [`Locale`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(

@@ -1,6 +1,6 @@
 //! The plan of a deploy: build, create the stores, run the release command, and roll out.
 
-use rung_api::ReleaseSource;
+use rung_api::{Locale, ReleaseSource};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::Bucket;
 use rung_bundle::manifest::project::Declared;
@@ -244,7 +244,15 @@ fn stores(
         commands.extend(create);
         steps.extend(wait);
     }
-    commands.extend(databases::with_locale(name, manifest.db.and_then(|db| db.locale), state)?);
+    // `ctl init` writes en-US without knowing of an imported or restored database, which retains its
+    // locale. A running app that changes the key to en-US is refused like any other change.
+    let locale = manifest.db.and_then(|db| db.locale);
+    let running = state.apps.get(name).and_then(|app| app.current_manifest()?.db);
+    let is_from_init =
+        locale == Some(Locale::EN_US) && running.is_none_or(|db| db.locale == locale);
+    if !is_from_init || !state.databases.contains_key(name) {
+        commands.extend(databases::with_locale(name, locale, state)?);
+    }
     Ok(Stores { create: commands, waits: steps, new })
 }
 

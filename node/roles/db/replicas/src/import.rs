@@ -88,13 +88,6 @@ async fn service(
     password: &str,
 ) -> Result<(Service, Scratch), Failure> {
     let (address, scratch) = (options.source.parse()?, replicas.scratch.allocate().await);
-    let service = Service::new(
-        &scratch.home,
-        home,
-        &options.slot(),
-        &address,
-        password,
-        options.ca.as_deref(),
-    );
+    let service = Service::new(&scratch.home, home, options, &address, password);
     Ok((service.map_err(ImportError::Target)?, scratch))
 }

@@ -6,13 +6,15 @@ mod mapping;
 mod mentions;
 mod properties;
 mod script;
+mod stream;
+mod temporary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{Seek, SeekFrom, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +22,13 @@ use parking_lot::Mutex;
 use rung_api::DatabaseRole;
 use tokio::time::timeout;
 
+pub(super) use self::defaults::set_default;
 pub use self::mapping::DumpRoles;
 use self::mapping::Mapping;
 pub use self::mentions::fuzz_dump_roles;
+use self::script::file_error;
+pub(super) use self::stream::Stream;
+pub(crate) use self::temporary::temporary_server;
 use crate::server::account::account;
 use crate::server::home::Home;
 use crate::server::install::{installed, version_of};
@@ -171,23 +177,52 @@ pub async fn restore_with(
     home: &Home,
     database: &str,
     backup: File,
+    script: &File,
+    wanted: DumpRoles,
+    epilogue: &str,
+) -> Result<Loaded, Problem> {
+    Box::pin(load(home, database, (&backup, None), script, wanted, epilogue)).await
+}
+
+/// Like [`restore_with`]. With a stream, `backup` is an empty file for the start of the dump.
+pub(super) async fn load(
+    home: &Home,
+    database: &str,
+    (backup, stream): (&File, Option<&Stream>),
     mut script: &File,
     wanted: DumpRoles,
     epilogue: &str,
 ) -> Result<Loaded, Problem> {
-    let (contents, survey) = script::survey(home, database, &backup, script).await?;
+    if let Some(stream) = stream {
+        stream.save_contents(home, backup).await?;
+    }
+    let (contents, survey) = script::survey(home, database, backup, script).await?;
     let mapping = Mapping::new(survey, database, roles::list(home).await?, wanted)?;
-    let skipped = script::write(home, database, (&backup, &contents), &mapping, script).await?;
+    let dump = (backup, &*contents, stream.is_some());
+    let (skipped, gap) = script::write(home, database, dump, &mapping, script).await?;
     let skipped = Arc::new(Mutex::new(skipped));
     // Emptying the database revokes them.
     let privileges = Admin::connect(home).await?.database_privileges(database).await?;
     write!(script, "{privileges}{epilogue}").map_err(|error| Problem::because("a file", error))?;
-    let script = script.try_clone().map_err(|error| Problem::because("a file", error))?;
+    let mut script = script.try_clone().map_err(file_error)?;
     let collector = Arc::clone(&skipped);
     let consume = move |line: &str| collector.lock().consume(line);
     roles::provide(home, database, &mapping.roles).await?;
-    let replaced =
-        replace(home, &primary(home, true), database, &mapping.roles, script, consume).await;
+    let at = primary(home, true);
+    let replaced = if let Some((stream, gap)) = stream.zip(gap) {
+        // `psql` cannot tell a broken stream from a complete one, so only the script commits.
+        writeln!(script, "{ANALYZE};\nCOMMIT;")
+            .and_then(|()| script.rewind())
+            .map_err(file_error)?;
+        let (input, psql) = io::pipe().map_err(file_error)?;
+        let (replaced, fed) = tokio::join!(
+            replace(home, &at, database, &mapping.roles, (input.into(), "ROLLBACK"), consume),
+            stream.feed(home, backup, (script, gap), psql)
+        );
+        replaced.and(fed)
+    } else {
+        replace(home, &at, database, &mapping.roles, whole(script)?, consume).await
+    };
     let created = Vec::from_iter(mapping.created().iter().map(|it| &*it.name));
     let is_rolled_back = skipped.lock().error.is_some();
     if replaced.is_err() && is_rolled_back && !created.is_empty() {
@@ -210,17 +245,22 @@ pub async fn restore_with(
     }
 }
 
-/// Executes a script in the place of what a database holds, whole or not at all. It runs the
+/// The input of [`replace`] for a script that is complete.
+fn whole(mut script: File) -> Result<(Stdio, &'static str), Problem> {
+    script.rewind().map_err(file_error)?;
+    Ok((script.into(), ANALYZE))
+}
+
+/// Executes a script and then `last` in the place of what a database holds, whole or not at all. It runs the
 /// app's functions, so the session is the app's: after `SET ROLE` they could be the superuser again.
 async fn replace(
     home: &Home,
     at: &Path,
     database: &str,
     further: &[DatabaseRole],
-    mut script: File,
+    (script, last): (Stdio, &str),
     consume: impl FnMut(&str) -> bool + Send + 'static,
 ) -> Result<(), Problem> {
-    script.rewind().map_err(|error| Problem::because("a file", error))?;
     let user = if further.is_empty() { database } else { roles::LOADER };
     let mut write = program_as(user, home.major()?, home, "psql", at)?;
     write.args(["-X", "-q", "-1", "-v", "ON_ERROR_STOP=1", "-d", database]);
@@ -228,7 +268,7 @@ async fn replace(
         let names = Vec::from_iter(further.iter().map(|it| quoted(&it.name, '"'))).join(", ");
         write.arg("-c").arg(format!("SET ROLE NONE; DROP OWNED BY {names} CASCADE; RESET ROLE"));
     }
-    write.args(["-c", EMPTY, "-f", "-", "-c", ANALYZE]).stdin(script);
+    write.args(["-c", EMPTY, "-f", "-", "-c", last]).stdin(script);
     write.env("PGOPTIONS", format!("{UNHINDERED} -c role={database}"));
     run_with(write, consume).await
 }
@@ -250,6 +290,6 @@ pub async fn found(
     let log = |line: &str| {
         script::note(line).inspect(|note| tracing::warn!(role = "db", "skipped {note}")).is_some()
     };
-    replace(home, &primary(home, leads), database, &[], script, log).await?;
+    replace(home, &primary(home, leads), database, &[], whole(script)?, log).await?;
     admin.withdraw(instead).await
 }

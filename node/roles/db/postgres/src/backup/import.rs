@@ -7,6 +7,7 @@ mod check;
 mod compare;
 mod fenced;
 mod load;
+mod prediction;
 mod schema;
 mod session;
 mod source;
@@ -60,7 +61,10 @@ impl From<ImportError> for Failure {
 
 /// An SQL expression for a string from the source. Neither `psql` nor a setting can misread it.
 fn literal(text: &str) -> String {
+    format!("pg_catalog.convert_from(pg_catalog.decode('{}', 'hex'), 'UTF8')", hex(text))
+}
+
+fn hex(text: &str) -> String {
     let digits = text.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
-    let hex: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
-    format!("pg_catalog.convert_from(pg_catalog.decode('{hex}', 'hex'), 'UTF8')")
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::time::Duration;
 
 use rung_api::{ShardRehearsal, TableSpreadRequest};
-use rung_proto::{Code, Failure, NodeId};
+use rung_proto::{Code, Failure};
 
 use super::conversion::Conversion;
 use super::schema::{Keys, Table};
@@ -15,17 +14,12 @@ use super::{FIRST_PORT, Login, Schema, Session, literal};
 use crate::Problem;
 use crate::backup::dump;
 use crate::backup::upgrade::Source;
-use crate::failover::actor::NewDatabase;
-use crate::failover::rejoin;
 use crate::server::access::connect_as_app;
 use crate::server::citus_settings::configuration;
-use crate::server::extensions;
 use crate::server::home::Home;
 use crate::server::process;
-use crate::server::running::{Mode, Running};
-use crate::server::settings::tuning::{self, StartupSettings};
+use crate::server::running::Running;
 
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_STATEMENTS: usize = 5000;
 const SETTINGS: &str = "fsync = off\nshared_buffers = 32MB\nwal_keep_size = 0\nmax_connections = 40\n\
     max_locks_per_transaction = 2048\ncitus.shard_count = 8\n";
@@ -121,19 +115,11 @@ impl Rehearsal<'_> {
     async fn start(&self) -> Result<Running, Problem> {
         let (home, database) = (self.scratch, self.database);
         let file_error = |error| Problem::because("a scratch file", error);
-        home.prepare()?;
-        rejoin::make(home, NewDatabase { major: Some(self.major), locale: None }).await?;
-        home.configure(NodeId(0), "")?;
-        home.write(tuning::FILE, configuration(self.major) + SETTINGS)?;
+        let settings = configuration(self.major) + SETTINGS;
+        let server = dump::temporary_server(home, database, self.major, &settings).await?;
         // The server is its own shard 0.
         let endpoint = home.link().join(format!(".s.PGSQL.{FIRST_PORT}"));
         std::os::unix::fs::symlink(home.socket(), endpoint).map_err(file_error)?;
-        let settings = StartupSettings::default();
-        let mut server =
-            Running::start(home, database, Mode::Primary, settings, STALL_TIMEOUT).await?;
-        let admin = server.admin(home).await?;
-        extensions::follow_machine(home, &admin).await;
-        admin.provide(database).await?;
         let dump_file = || self.files[0].try_clone().map_err(file_error);
         let mut export = dump::program(home, "pg_dump", &self.source.sockets)?;
         export.args(["-Fc", "--schema-only", "-d", database]).stdout(dump_file()?);

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use crate::Problem;
 use crate::server::home::Home;
-use crate::server::install::has_module;
+use crate::server::install::{has_module, shared_file};
 use crate::server::settings::quoted;
 use crate::server::sql::Admin;
 
@@ -67,6 +67,19 @@ pub(crate) fn missing_module(major: u32, extensions: &[String]) -> Option<String
     // PostgreSQL trusts `cube`.
     let is_needed = extensions.iter().any(|name| name != "cube" && is_listed(name));
     (is_needed && !has_module(major, MODULE)).then(|| MODULE.to_owned())
+}
+
+/// Whether an app can create an extension on this machine's servers of a version.
+pub(crate) fn is_available(major: u32, name: &str) -> bool {
+    let path = shared_file(major, &format!("extension/{name}.control"));
+    let Some(control) = path.and_then(|it| fs::read_to_string(it).ok()) else { return false };
+    let is_trusted = |line: &str| {
+        ["trusted=true", "superuser=false"]
+            .iter()
+            .any(|it| line.replace([' ', '\''], "").starts_with(it))
+    };
+    control.lines().any(is_trusted)
+        || (SPATIAL.contains(&name) || OTHERS.contains(&name)) && has_module(major, MODULE)
 }
 
 fn settings(home: &Path) -> String {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_api::Severity;
 use rung_api::import::{
-    FORMAT, ImportOptions, ImportPhase as Phase, ImportPlan, ImportProgress, ImportRequest,
-    ImportStatus,
+    EXCLUSION_FORMAT, FORMAT, ImportOptions, ImportPhase as Phase, ImportPlan, ImportProgress,
+    ImportRequest, ImportStatus,
 };
 use rung_control_plane::queries::databases::postgres::upgrade::group;
 use rung_control_plane::state::formats::not_yet;
@@ -197,6 +197,11 @@ async fn plan_start(
         return Err(Failure::new(Code::Usage, "the file of --ca exceeds 32 KiB")
             .next("keep only the certificate authority of the source"));
     }
+    if !options.excluded_schemas.is_empty()
+        && replicas.host.control.state().format < EXCLUSION_FORMAT
+    {
+        return Err(not_yet("--exclude-schema", &[]));
+    }
     let home = local_replica(replicas, database).ok().map(|member| member.home);
     let (service, _scratch) = service(replicas, home.as_ref(), options, password).await?;
     let mut source = service.connect().await?;
@@ -204,6 +209,7 @@ async fn plan_start(
     if !restricted.is_empty() {
         check_import(database, &summary(&restricted), &replicas.host.control.state())?;
     }
+    Box::pin(source.predict_load(options, database, home.as_ref(), &mut plan)).await?;
     if let Some(home) = home.filter(|_| !options.replace) {
         let is_empty = async { Target::connect(&home, database).await?.is_empty().await };
         if !is_empty.await.map_err(ImportError::Target)? {

@@ -62,7 +62,7 @@ impl Admin {
 
 /// `FROM CURRENT` stores a value as it is, whereas a literal would be one element of a list such
 /// as `search_path`. Settings that only a superuser may change are skipped.
-fn set_default(alter: &str, setting: &str, value: &str) -> String {
+pub fn set_default(alter: &str, setting: &str, value: &str) -> String {
     let (name, literal, value) = (quoted(setting, '"'), quoted(setting, '\''), quoted(value, '\''));
     let body = format!(
         "DECLARE previous text := pg_catalog.current_setting({literal}, true); BEGIN \

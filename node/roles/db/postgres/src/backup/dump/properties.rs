@@ -2,16 +2,9 @@
 
 use crate::server::sql::quoted;
 
-/// The sort order of the app's database, in the form of [`sort_order`].
+/// The sort order of the app's database, in the form of [`rung_api::Locale::name_in`].
 pub const OWN_ORDER: &str = "SELECT coalesce(to_jsonb(d) ->> 'daticulocale', \
     to_jsonb(d) ->> 'datlocale', datcollate) FROM pg_database d WHERE datname = 'postgres'";
-
-/// The locale by which the database in the output of `pg_restore --create` sorted.
-pub fn sort_order(script: &[String]) -> Option<&str> {
-    let create = script.iter().find(|line| line.starts_with("CREATE DATABASE "))?;
-    let value = |key| create.split_once(&format!(" {key} = '"))?.1.split('\'').next();
-    ["ICU_LOCALE", "BUILTIN_LOCALE", "LC_COLLATE", "LOCALE"].into_iter().find_map(value)
-}
 
 /// A note on the difference between two locales, unless they sort alike.
 pub fn order_note(dumped: &str, own: &str) -> Option<String> {
@@ -61,7 +54,8 @@ mod tests {
             "ALTER ROLE admin IN DATABASE old SET jit TO 'off';",
         ]
         .map(str::to_owned);
-        assert!(order_note(sort_order(&script).unwrap(), "C").unwrap().contains("--locale en-US"));
+        let dumped = rung_api::Locale::name_in(&script[0]).unwrap();
+        assert!(order_note(dumped, "C").unwrap().contains("--locale en-US"));
         assert_eq!([order_note("C.UTF-8", "C"), order_note("de", "de")], [None, None]);
         let statements = Vec::from_iter(settings(&script, "new").into_iter().map(|it| it.1));
         let renamed = "ALTER DATABASE \"new\" SET search_path TO 'a', 'b';".to_owned();

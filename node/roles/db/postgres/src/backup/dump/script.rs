@@ -7,10 +7,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use rung_api::Locale;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
 use super::mapping::Mapping;
@@ -29,6 +31,15 @@ const MARKER: &str = "rung-section ";
 const MAX_NOTES: usize = 50;
 /// The most SQL without table data that is read into memory.
 const MAX_SCHEMA_BYTES: u64 = 1 << 30;
+/// The end of the output of `pg_restore`, which contains its `COMMIT`.
+pub const TAIL_BYTES: usize = 512;
+
+/// The place in a script where the rows of a streamed dump belong.
+pub struct Gap {
+    pub offset: u64,
+    /// The list for `pg_restore`.
+    pub ids: String,
+}
 
 /// The parts of the script, in the order in which they run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,7 +113,7 @@ fn classify(line: &str) -> Entry<'_> {
 
 /// The skipped item that a line of `psql`'s standard error reports.
 pub fn note(line: &str) -> Option<&str> {
-    line.strip_prefix("INFO:  rung-skipped ")
+    Some(line.split_once("INFO:  rung-skipped ")?.1)
 }
 
 /// Collects what a restore skips, from the table of contents and from the errors of `psql`.
@@ -178,14 +189,15 @@ fn ids(contents: &[String], is_wanted: impl Fn(Section, &str) -> bool) -> String
     contents.iter().filter_map(id).collect()
 }
 
-/// Writes the script for `backup` to the empty file `script`.
+/// Writes the script for `backup` to the empty file `script`, without the rows of a streamed one.
 pub async fn write(
     home: &Home,
     database: &str,
-    (backup, contents): (&File, &[String]),
+    (backup, contents, is_streamed): (&File, &[String], bool),
     mapping: &Mapping,
     mut script: &File,
-) -> Result<Skipped, Problem> {
+) -> Result<(Skipped, Option<Gap>), Problem> {
+    let mut gap = None;
     let mut skipped = Skipped { warnings: mapping.warnings(), ..Skipped::default() };
     if !mapping.lost.is_empty() {
         let lost = summary(&mapping.lost);
@@ -228,6 +240,12 @@ pub async fn write(
                 let sql = read(home, backup, &ids, &["--no-owner"], script).await?;
                 script.write_all(&mapping.rewrite(&sql)).map_err(file_error)?;
             }
+            Section::Objects if is_streamed => {
+                append(home, backup, &ids, &["--no-owner", "--section=pre-data"], script).await?;
+                let offset = script.stream_position().map_err(file_error)?;
+                append(home, backup, &ids, &["--no-owner", "--section=post-data"], script).await?;
+                gap = Some(Gap { offset, ids });
+            }
             Section::Views => {
                 append(home, backup, &ids, &["--no-owner", "--enable-row-security"], script)
                     .await?;
@@ -241,7 +259,7 @@ pub async fn write(
     let script = script.try_clone().map_err(file_error)?;
     let edit = tokio::task::spawn_blocking(move || column_options::remove_internal(&script));
     edit.await.map_err(io::Error::other).flatten().map_err(file_error)?;
-    Ok(skipped)
+    Ok((skipped, gap))
 }
 
 /// Appends the default settings of the dump's database, and compares its sort order.
@@ -256,9 +274,8 @@ async fn append_properties(
     command.args(["-f", "-", "--create", "--no-owner", "--use-list", "/dev/null"]);
     let lines = output(command).await?;
     let own: String = Admin::connect(home).await?.value(properties::OWN_ORDER).await?;
-    skipped
-        .notes
-        .extend(properties::sort_order(&lines).and_then(|it| properties::order_note(it, &own)));
+    let dumped = lines.iter().find_map(|line| Locale::name_in(line));
+    skipped.notes.extend(dumped.and_then(|it| properties::order_note(it, &own)));
     for (name, statement) in properties::settings(&lines, database) {
         match statement {
             Some(statement) => writeln!(script, "{statement}").map_err(file_error)?,
@@ -296,36 +313,47 @@ async fn append(
     options: &[&str],
     script: &File,
 ) -> Result<(), Problem> {
-    static LISTS: AtomicU64 = AtomicU64::new(0);
-    let name = format!("restore-{}.list", LISTS.fetch_add(1, Ordering::Relaxed));
-    let list = home.path().join(&name);
     let mut command = pg_restore(home, backup)?;
-    // Without --single-transaction the script would commit in the middle, after large objects.
-    command.args(["-f", "-", "--single-transaction", "--use-list"]).arg(&list).args(options);
-    command.stdout(script.try_clone().map_err(file_error)?);
-    home.write(&name, ids)?;
-    let written = run(command).await;
-    let _ = fs::remove_file(list);
-    written?;
+    command.args(options).stdout(script.try_clone().map_err(file_error)?);
+    convert(home, command, ids).await?;
     remove_final_commit(script).map_err(file_error)
 }
 
-/// Blanks out the `COMMIT` that `pg_restore` writes last, before a comment and a `psql` command.
-fn remove_final_commit(script: &File) -> io::Result<()> {
+/// Runs a `pg_restore` that prints the SQL for the listed entries.
+pub async fn convert(home: &Home, mut command: Command, ids: &str) -> Result<(), Problem> {
+    static LISTS: AtomicU64 = AtomicU64::new(0);
+    let name = format!("restore-{}.list", LISTS.fetch_add(1, Ordering::Relaxed));
+    let list = home.path().join(&name);
+    // Without --single-transaction the script would commit in the middle, after large objects.
+    command.args(["-f", "-", "--single-transaction", "--use-list"]).arg(&list);
+    home.write(&name, ids)?;
+    let written = run(command).await;
+    let _ = fs::remove_file(list);
+    written
+}
+
+/// Finds the `COMMIT` that `pg_restore` writes last, before a comment and a `psql` command.
+pub fn final_commit(tail: &[u8]) -> io::Result<Range<usize>> {
     const COMMIT: &[u8] = b"\nCOMMIT;\n";
+    let at = memchr::memmem::rfind(tail, COMMIT);
+    let at = at.ok_or_else(|| io::Error::other("pg_restore did not end the script with COMMIT"))?;
+    Ok(at + 1..at + COMMIT.len())
+}
+
+/// Blanks out that `COMMIT`.
+fn remove_final_commit(script: &File) -> io::Result<()> {
     // Newer versions of `pg_restore` leave their output in append mode, in which Linux ignores
     // the offset of this and every later edit.
     fcntl_setfl(script, fcntl_getfl(script)? - OFlags::APPEND)?;
     let length = script.metadata()?.len();
-    let mut tail = vec![0; length.min(512) as usize];
+    let mut tail = vec![0; TAIL_BYTES.min(length as usize)];
     let start = length - tail.len() as u64;
     script.read_exact_at(&mut tail, start)?;
-    let at = memchr::memmem::rfind(&tail, COMMIT);
-    let at = at.ok_or_else(|| io::Error::other("pg_restore did not end the script with COMMIT"))?;
-    script.write_all_at(&[b'\n'; COMMIT.len()], start + at as u64)
+    let commit = final_commit(&tail)?;
+    script.write_all_at(&vec![b'\n'; commit.len()], start + commit.start as u64)
 }
 
-fn pg_restore(home: &Home, mut backup: &File) -> Result<Command, Problem> {
+pub fn pg_restore(home: &Home, mut backup: &File) -> Result<Command, Problem> {
     let program = version_of(home.major()?, &installed())?.program("pg_restore");
     let mut command = command(&program, account()?, home.path());
     command.args(["--no-tablespaces", "--no-security-labels"]);
@@ -345,7 +373,7 @@ fn explain(home: &Home, problem: Problem) -> Problem {
     }
 }
 
-fn file_error(error: io::Error) -> Problem {
+pub fn file_error(error: io::Error) -> Problem {
     Problem::because("the restore script cannot be written", error)
 }
 

@@ -1,22 +1,24 @@
 //! The checks of a source. They change nothing there.
 
 use rung_api::import::{ImportOptions, ImportPlan};
-use rung_api::{Finding, Severity};
+use rung_api::{Finding, Locale, Severity};
 
 use super::ImportError;
 use super::source::{Source, cleanup_statements};
 use crate::backup::upgrade::check_space;
-use crate::server::install::has_extension;
+use crate::server::extensions::is_available;
 use crate::server::roles::summary;
 
 /// The first version that can limit the WAL of a slot.
 const OLDEST_FOLLOWED: u32 = 13;
 const FACTS: &str = "SELECT jsonb_build_array(current_setting('server_version_num')::int / 10000, \
     pg_database_size(oid), coalesce(to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale', \
-    datcollate::text), (SELECT count(*) FROM (:tables) t), ARRAY(SELECT extname FROM pg_extension)) \
+    datcollate::text), (SELECT count(*) FROM (:tables) t)) \
     FROM pg_database d WHERE datname = current_database()";
+const EXTENSIONS: &str = "SELECT jsonb_build_array(extname, ARRAY(SELECT oid::regclass FROM pg_class \
+    WHERE oid = ANY (extconfig) AND relnamespace NOT IN (:excluded))) FROM pg_extension";
 
-fn finding(check: &str, message: String, next: &str) -> Finding {
+pub(super) fn finding(check: &str, message: String, next: &str) -> Finding {
     Finding::new(Severity::Problem, check, message, next)
 }
 
@@ -41,10 +43,18 @@ impl Source<'_> {
         Ok(findings.collect())
     }
 
+    /// The extensions that the copy cannot have, each with the tables that a dump would include.
+    pub(super) async fn skipped_extensions(
+        &mut self,
+    ) -> Result<Vec<(String, Vec<String>)>, ImportError> {
+        let mut all: Vec<(String, _)> = self.values(EXTENSIONS).await?;
+        all.retain(|(name, _)| !is_available(self.service.version.major, name));
+        Ok(all)
+    }
+
     /// Everything that prevents an import or that it would miss, and its changes of the source.
     pub async fn check(&mut self, options: &ImportOptions) -> Result<ImportPlan, ImportError> {
-        let (major, bytes, locale, tables, mut extensions): (u32, u64, String, u64, Vec<String>) =
-            self.value(FACTS).await?;
+        let (major, bytes, locale, tables): (u32, u64, String, u64) = self.value(FACTS).await?;
         let (own, name) = (self.service.version.major, &self.service.name);
         let mut findings = self.findings(include_str!("check_dump.sql")).await?;
         if major > own {
@@ -52,19 +62,21 @@ impl Source<'_> {
             let next = "install that version on the nodes, and import into a new database";
             findings.push(finding("server", message, next));
         }
-        // Unlike that of an upgrade, the dump is not compressed.
-        if let Err(error) = check_space(bytes.saturating_add(bytes / 3), &self.service.scratch) {
+        if let Err(error) = check_space(bytes, &self.service.scratch) {
             let message = format!("the node cannot hold the copy: {error}");
             findings.push(finding("disk", message, "free disk space on the database nodes"));
         }
-        extensions.retain(|name| !has_extension(own, name));
-        if !extensions.is_empty() {
-            let message = format!("these extensions will be skipped: {}", summary(&extensions));
-            findings.push(finding(
-                "advice",
-                message,
-                "install those that the app needs on the nodes",
-            ));
+        for (name, tables) in self.skipped_extensions().await? {
+            let message = format!("the extension {name} will be skipped");
+            findings.push(if name == "pg_cron" {
+                finding("advice", message, "declare its jobs under [cron] in rung.toml")
+            } else if tables.is_empty() {
+                finding("advice", message, "if the app needs it, see the supported extensions")
+            } else {
+                let next =
+                    "leave out their schema with --exclude-schema, or use --accept-data-loss";
+                finding("unreplicated", format!("{message}, with {}", summary(&tables)), next)
+            });
         }
         let mut changes = Vec::new();
         if options.plain {
@@ -93,9 +105,7 @@ impl Source<'_> {
                 finding.severity = Severity::Warning;
             }
         }
-        let language = locale.split(['.', '@']).next().unwrap_or_default().replace('_', "-");
-        let locale = locale.parse().or_else(|_| language.parse()).ok();
-        Ok(ImportPlan { findings, changes, locale, undo: None })
+        Ok(ImportPlan { findings, changes, locale: Locale::closest_to(&locale), undo: None })
     }
 
     async fn check_replication(&mut self) -> Result<Vec<Finding>, ImportError> {

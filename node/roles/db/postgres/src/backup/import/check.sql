@@ -24,12 +24,16 @@ WITH db AS (
         'drop an unused one, or raise max_replication_slots', NULL
     FROM pg_replication_slots HAVING count(*) >= current_setting('max_replication_slots')::int
     UNION ALL
+    SELECT 'server', 'the copy would become a synchronous standby, for which the source''s commits wait',
+        'list its standbys by name in synchronous_standby_names, or use --plain', NULL
+    WHERE current_setting('synchronous_standby_names') ~* '\*|\mrung_import\M'
+    UNION ALL
     SELECT 'unlimited-wal', 'a stalled import could fill the disk of the source with WAL',
         'set max_slot_wal_keep_size there, or use --accept-unlimited-wal', NULL
     WHERE current_setting('max_slot_wal_keep_size') = '-1'
     UNION ALL
     SELECT 'login', 'the login must own these, to publish the tables and to fence the database',
-        format('run GRANT %s TO %I', owner::regrole, current_user), name
+        format('run GRANT %s TO %I, or leave out a provider''s schema with --exclude-schema', owner::regrole, current_user), name
     FROM (SELECT relowner, name FROM tables UNION ALL SELECT datdba, 'the database' FROM db) o (owner, name)
     WHERE NOT pg_has_role(owner, 'USAGE')
     UNION ALL
@@ -63,7 +67,7 @@ WITH db AS (
     UNION ALL
     SELECT 'unreplicated', 'later changes of unlogged tables are not replicated',
         'run ALTER TABLE ... SET LOGGED, or use --plain or --accept-data-loss', oid::regclass::text
-    FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'
+    FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u' AND relnamespace NOT IN (:excluded)
     UNION ALL
     SELECT 'unreplicated', 'later changes of large objects are not replicated',
         'move them into bytea columns, or use --plain or --accept-data-loss', NULL
@@ -71,6 +75,7 @@ WITH db AS (
     UNION ALL
     SELECT 'unreplicated', 'later changes of the tables of extensions are not replicated',
         'use --plain or --accept-data-loss', extname::text
-    FROM pg_extension WHERE extconfig <> '{}' AND extname <> 'postgis'
+    FROM pg_extension JOIN pg_class c ON c.oid = ANY (extconfig)
+    WHERE extname NOT IN ('postgis', 'pg_cron') AND relnamespace NOT IN (:excluded)
 )
 SELECT * FROM findings

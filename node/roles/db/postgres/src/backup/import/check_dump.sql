@@ -1,5 +1,6 @@
 -- The obstacles to a complete dump, as findings.
-SELECT 'login', 'the login cannot read these', 'grant it the role of their owner', oid::regclass::text
+SELECT 'login', 'the login cannot read these',
+    'grant it the role of their owner, or leave out a provider''s schema with --exclude-schema', oid::regclass::text
 FROM pg_class WHERE oid IN (:relations) AND relkind IN ('r', 'p', 'S')
 AND NOT (has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
 UNION ALL

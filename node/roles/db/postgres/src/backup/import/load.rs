@@ -1,7 +1,7 @@
 //! The initial copy: a dump in the snapshot at which the replication slot begins.
 
 use std::fs::File;
-use std::io::Seek;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rung_api::import::{ImportOptions, ImportProgress};
@@ -9,21 +9,19 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::check::refuse_problems;
-use super::source::{Service, Source, expand};
+use super::session::Psql;
+use super::source::Source;
 use super::{ImportError, Target, literal, unsubscribe};
 use crate::Problem;
-use crate::backup::dump::{DumpRoles, Loaded, restore_with};
+use crate::backup::dump::{DumpRoles, Loaded, Stream, load, set_default};
 use crate::server::home::Home;
 use crate::server::process::run;
-use crate::server::roles::{self, summary};
+use crate::server::roles;
+use crate::server::sql::quoted;
 
 /// A new slot waits for all transactions that are writing.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(600);
-const COUNT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-const COUNT_ROWS: &str = "SET statement_timeout = 0; SET search_path = pg_catalog; \
-    SELECT format('SELECT jsonb_build_array(%L, %L, count(*)) FROM ONLY %1$I.%2$I', nspname, relname) \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN (:tables) \\gexec";
 
 /// Replaces the contents of the primary in `home`.
 pub struct Load<'a> {
@@ -41,43 +39,24 @@ impl Load<'_> {
     /// Unless the copy is plain, it then has a disabled subscription.
     pub async fn run(&self, source: &mut Source<'_>) -> Result<Loaded, ImportError> {
         unsubscribe(self.home, self.database).await?;
-        let roles = self.roles(source).await?;
         if self.options.plain {
-            self.dump(source.service, None).await?;
-            return self.restore(roles).await;
+            return self.copy(source, None).await;
         }
         source.clean_up().await?;
         refuse_problems(&source.check(self.options).await?.findings)?;
         source.publish().await?;
-        self.report("waiting for the source's open transactions", None, None);
+        self.report("waiting for the source's open transactions", None);
         let snapshot = create_slot(source).await?;
         let schema = source.schema().await?;
-        self.dump(source.service, Some(&snapshot)).await?;
-        let count = expand(COUNT_ROWS) + "\nCOMMIT;";
-        let counting =
-            async { source.session.run(&count, COUNT_TIMEOUT).await.map_err(ImportError::Source) };
-        let (loaded, mut expected) = tokio::try_join!(Box::pin(self.restore(roles)), counting)?;
-        self.report("comparing row counts", None, None);
-        let target = Target::connect(self.home, self.database).await?;
-        target.subscribe(source.service, &schema).await?;
-        let mut actual = target.session().await?.run(&count, COUNT_TIMEOUT).await?;
-        actual.sort_unstable();
-        expected.retain(|table| actual.binary_search(table).is_err());
-        if !expected.is_empty() {
-            let what = "the copy does not have the row counts of the source";
-            return Err(ImportError::refused(what, summary(&expected), "start the import again"));
-        }
+        let loaded = self.copy(source, Some(&format!("--snapshot={snapshot}"))).await?;
+        source.run("COMMIT;").await?;
+        Target::connect(self.home, self.database).await?.subscribe(source.service, &schema).await?;
         Ok(loaded)
     }
 
-    fn report(&self, activity: &str, bytes: Option<u64>, total_bytes: Option<u64>) {
+    fn report(&self, activity: &str, bytes: Option<u64>) {
         let activity = activity.to_owned();
-        self.progress.send_replace(ImportProgress {
-            activity,
-            bytes,
-            total_bytes,
-            ..Default::default()
-        });
+        self.progress.send_replace(ImportProgress { activity, bytes, ..Default::default() });
     }
 
     async fn roles(&self, source: &mut Source<'_>) -> Result<DumpRoles, ImportError> {
@@ -93,49 +72,59 @@ impl Load<'_> {
         Ok(DumpRoles::Keep(roles::from_rows(source.values(&query).await?)))
     }
 
-    fn dump_file(&self) -> Result<File, Problem> {
-        self.files[0].try_clone().map_err(|error| Problem::because("a scratch file", error))
+    /// The statements that give the copy the source's time zone and similar settings.
+    async fn settings(&self, source: &mut Source<'_>) -> Result<String, ImportError> {
+        let owner = "SELECT coalesce(mode() WITHIN GROUP (ORDER BY relowner), 0)::int8 \
+            FROM pg_class WHERE oid IN (:tables)";
+        let owner = source.value::<u32>(owner).await?.to_string();
+        // The options of the import's other sessions hide some of these settings.
+        let mut psql = source.service.program("psql", "")?;
+        psql.env_remove("PGOPTIONS");
+        let session = Psql::open(psql).await.map_err(ImportError::Source)?;
+        let mut plain = Source { service: source.service, session };
+        plain.run("SET search_path = pg_catalog;").await?;
+        let query = include_str!("settings.sql").replace(":owner", &owner);
+        let settings: Vec<(String, String)> = plain.values(&query).await?;
+        let alter = format!("ALTER DATABASE {}", quoted(self.database, '"'));
+        Ok(settings.iter().map(|(name, value)| set_default(&alter, name, value)).collect())
     }
 
-    async fn dump(&self, service: &Service, snapshot: Option<&str>) -> Result<(), ImportError> {
-        let mut dump = service.program("pg_dump", "")?;
-        dump.args([
-            "-Fc",
-            "-Z0",
-            "--no-publications",
-            "--no-subscriptions",
-            "--lock-wait-timeout=60s",
-        ]);
-        dump.args(snapshot.map(|it| format!("--snapshot={it}"))).stdout(self.dump_file()?);
-        let report = || self.report("reading the source", length(&self.files[0]), None);
-        with_reports(run(dump), report).await.map_err(ImportError::Source)
-    }
-
-    async fn restore(&self, roles: DumpRoles) -> Result<Loaded, ImportError> {
-        let (mut script, mut has_begun) = (&self.files[1], false);
-        let Self { home, database, revocations, .. } = *self;
+    /// Loads the output of `pg_dump`, which gets `option`, while it is being written.
+    pub(super) async fn copy(
+        &self,
+        source: &mut Source<'_>,
+        option: Option<&str>,
+    ) -> Result<Loaded, ImportError> {
+        let Self { home, database, revocations, files: [contents, script], .. } = self;
+        let (roles, settings) = (self.roles(source).await?, self.settings(source).await?);
+        let epilogue = format!("{revocations}\nSET client_encoding = 'UTF8';\n{settings}");
+        let (mut dump, (stream, output)) = (source.service.program("pg_dump", "")?, Stream::new()?);
+        dump.args(["-Fc", "-Z0", "--no-publications", "--no-subscriptions"]);
+        dump.arg("--lock-wait-timeout=60s").args(option).stdout(output);
+        let (schemas, extensions) =
+            (&self.options.excluded_schemas, source.skipped_extensions().await?);
+        dump.args(schemas.iter().map(|it| format!("--exclude-schema={}", quoted(it, '"'))));
+        dump.args(extensions.iter().flat_map(|it| &it.1).map(|it| format!("--exclude-table={it}")));
+        let report = || match stream.loaded_bytes.load(Ordering::Relaxed) {
+            0 => self.report("copying the schema", None),
+            bytes => self.report("loading rows and building indexes", Some(bytes)),
+        };
         let load =
-            Box::pin(restore_with(home, database, self.dump_file()?, script, roles, revocations));
-        // The programs that write and read the script share its offset.
-        let report = || {
-            let (total, position) = (length(script), script.stream_position().ok());
-            has_begun |= position < total;
-            if has_begun {
-                self.report("loading rows and building indexes", position, total);
-            } else {
-                self.report("preparing the load", position, None);
-            }
+            Box::pin(load(home, database, (contents, Some(&stream)), script, roles, &epilogue));
+        // A failure of `pg_dump` also fails the load, but is reported before its output closes.
+        let loaded = tokio::select! {
+            biased;
+            Err(problem) = run(dump) => return Err(ImportError::Source(problem)),
+            loaded = with_reports(load, report) => loaded,
         };
         // `psql` exits with 3 after an error in its script, and with 2 if it loses the server.
-        with_reports(load, report).await.map_err(|problem| {
-            match problem.0.split_once("(exit status: 3): ") {
-                Some((_, why)) => ImportError::refused(
-                    "the dump cannot be loaded",
-                    why,
-                    "correct the cause, then try again",
-                ),
-                None => ImportError::Target(problem),
-            }
+        loaded.map_err(|problem| match problem.0.split_once("(exit status: 3): ") {
+            Some((_, why)) => ImportError::refused(
+                "the dump cannot be loaded",
+                why,
+                "correct the cause, then try again",
+            ),
+            None => ImportError::Target(problem),
         })
     }
 }
@@ -160,10 +149,6 @@ async fn create_slot(source: &mut Source<'_>) -> Result<String, ImportError> {
         return Err(ImportError::Source(Problem::new(format!("{table} was created meanwhile"))));
     }
     source.value("SELECT pg_export_snapshot()").await
-}
-
-fn length(file: &File) -> Option<u64> {
-    file.metadata().ok().map(|it| it.len())
 }
 
 async fn with_reports<T>(work: impl Future<Output = T>, mut report: impl FnMut()) -> T {

@@ -4,6 +4,7 @@ WITH relations AS (
     SELECT * FROM pg_class WHERE oid IN (:relations) AND relkind NOT IN ('i', 'I', 't')
 ), schemas AS (
     SELECT * FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
+    AND oid NOT IN (:excluded)
 ), parts (relation, part) AS (
     SELECT oid, (oid, relowner, relacl, relpersistence, relreplident, relrowsecurity,
         relforcerowsecurity, relpartbound, reloptions)::text FROM relations
@@ -29,10 +30,12 @@ WITH relations AS (
     UNION ALL SELECT 'type ' || oid::regtype, 0, x::text FROM pg_type x
         WHERE typnamespace IN (SELECT oid FROM schemas) AND typtype <> 'c' AND typarray <> 0
     UNION ALL SELECT 'type ' || enumtypid::regtype, 0, x::text FROM pg_enum x
+        WHERE enumtypid IN (SELECT oid FROM pg_type WHERE typnamespace NOT IN (:excluded))
     UNION ALL SELECT 'type ' || contypid::regtype, 0, x::text FROM pg_constraint x WHERE contypid >= 16384
+        AND connamespace NOT IN (:excluded)
     UNION ALL SELECT 'schema ' || nspname, 0, x::text FROM schemas x
     UNION ALL SELECT 'extension ' || extname, 0, extversion FROM pg_extension
-    UNION ALL SELECT 'default privileges', 0, x::text FROM pg_default_acl x
+    UNION ALL SELECT 'default privileges', 0, x::text FROM pg_default_acl x WHERE defaclnamespace NOT IN (:excluded)
     UNION ALL SELECT 'large objects', 0, '' WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
     UNION ALL SELECT 'the publication', 0, (oid, xmin)::text FROM pg_publication
         WHERE pubname = current_setting('rung.import')

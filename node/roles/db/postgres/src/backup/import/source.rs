@@ -7,12 +7,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
 use std::time::Duration;
 
+use rung_api::import::ImportOptions;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use super::session::{Psql, QUERY_TIMEOUT};
-use super::{Address, ImportError, literal};
+use super::{Address, ImportError, hex, literal};
 use crate::Problem;
 use crate::backup::dump::UNHINDERED;
 use crate::server::account::{account, give};
@@ -28,7 +29,8 @@ pub(super) const START_AGAIN: &str = "the copy cannot be finished; cancel the im
     its slot on the source, and start it again with --replace";
 
 /// Subqueries that the scripts use by name. Each may use the later ones.
-const SUBQUERIES: [(&str, &str); 4] = [
+const SUBQUERIES: [(&str, &str); 5] = [
+    (":sessions", include_str!("sessions.sql")),
     (
         ":tables",
         "SELECT oid FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' \
@@ -37,6 +39,7 @@ const SUBQUERIES: [(&str, &str); 4] = [
     (
         ":relations",
         "SELECT oid FROM pg_class WHERE oid >= 16384 AND relpersistence <> 't' \
+        AND relnamespace NOT IN (:excluded) \
         AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)' EXCEPT \
         SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e'",
     ),
@@ -49,13 +52,11 @@ const SUBQUERIES: [(&str, &str); 4] = [
         UNION SELECT member FROM pg_auth_members JOIN used ON roleid = id \
         WHERE pg_get_userbyid(member) <> current_user) TABLE used",
     ),
-    // Those that may write.
+    // The schemas of `--exclude-schema`.
     (
-        ":sessions",
-        "SELECT pid, usesysid FROM pg_stat_activity a \
-        WHERE datname = current_database() AND usesysid IS NOT NULL \
-        AND NOT (usename = current_user AND application_name ~ '^rung_import') \
-        AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = a.pid)",
+        ":excluded",
+        "SELECT oid FROM pg_namespace WHERE encode(convert_to(nspname, 'UTF8'), 'hex') \
+        = ANY (string_to_array(current_setting('rung.excluded', true), ','))",
     ),
 ];
 
@@ -80,6 +81,8 @@ pub struct Service {
     pub(super) definition: String,
     /// The name of the slot and of the publication.
     pub(super) name: String,
+    /// The excluded schemas in hexadecimal, separated by commas.
+    excluded: String,
 }
 
 impl Service {
@@ -90,10 +93,9 @@ impl Service {
     pub fn new(
         scratch: &Home,
         target: Option<&Home>,
-        name: &str,
+        options: &ImportOptions,
         Address(address): &Address,
         password: &str,
-        ca: Option<&str>,
     ) -> Result<Self, Problem> {
         let versions = installed();
         let version = match target {
@@ -114,7 +116,7 @@ impl Service {
              keepalives_idle=10\nkeepalives_interval=5\nkeepalives_count=4\n",
             passfile.display()
         );
-        if let Some(ca) = ca {
+        if let Some(ca) = &options.ca {
             scratch.write("ca.pem", ca)?;
             // The first value of a parameter counts, so the URL can override this mode.
             let directory = scratch.path().display();
@@ -127,7 +129,8 @@ impl Service {
             scratch: scratch.clone(),
             version: version.clone(),
             definition,
-            name: name.to_owned(),
+            name: options.slot(),
+            excluded: Vec::from_iter(options.excluded_schemas.iter().map(|it| hex(it))).join(","),
         })
     }
 
@@ -136,8 +139,8 @@ impl Service {
         command.args(["-w", "-d", &format!("service=source {parameters}")]);
         let options = format!(
             "{UNHINDERED} -c search_path=pg_catalog -c role=none -c jit=off \
-             -c standard_conforming_strings=on -c rung.import={}",
-            self.name
+             -c standard_conforming_strings=on -c rung.import={} -c rung.excluded={}",
+            self.name, self.excluded
         );
         command.env("PGSERVICEFILE", self.scratch.path().join(SERVICE_FILE));
         command.env("PGAPPNAME", &self.name).env("PGOPTIONS", options);
