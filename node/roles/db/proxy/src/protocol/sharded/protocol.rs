@@ -57,6 +57,8 @@ struct Pending {
 #[derive(Default)]
 struct Request {
     has_started: bool,
+    /// It has waited for a current catalog.
+    is_checked: bool,
     /// The server skips messages until a Sync. True if an inserted statement caused that.
     skipping: Option<bool>,
     /// The transaction block was opened by an inserted `BEGIN`.
@@ -83,6 +85,8 @@ pub(super) struct Protocol {
     request: Request,
     /// Whether a transaction block is open once all pending messages have succeeded.
     is_in_block: bool,
+    /// The open transaction has failed, and accepts only a rollback.
+    has_failed: bool,
     settings: Settings,
     prepared: HashMap<Name, Arc<Statement>>,
     prepared_bytes: usize,

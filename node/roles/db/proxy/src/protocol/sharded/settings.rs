@@ -1,7 +1,9 @@
 //! The names of the settings that a session may have changed. Their values stay on the server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 
+use crate::protocol::catalog::Catalog;
 use crate::protocol::classifier::is_plain_setting;
 
 /// Stands for a name that is computed.
@@ -40,6 +42,8 @@ pub(super) struct Settings {
     names: BTreeMap<String, Scope>,
     /// The shards have the current values in this transaction.
     pub are_sent: bool,
+    /// No code that the catalog may lack has run since the values were compared.
+    pub are_compared: bool,
 }
 
 impl Settings {
@@ -87,11 +91,25 @@ impl Settings {
 
     /// The statement that sends the values to the shards, unless they have them. It enables Citus's
     /// propagation only briefly, because that forwards the whole query that contains a `SET`.
-    pub fn propagation(&mut self) -> Option<String> {
-        if self.is_empty() || std::mem::replace(&mut self.are_sent, true) {
+    ///
+    /// A policy must not miss a change by a function that is newer than the catalog. With policies,
+    /// the server therefore also compares the custom settings that the schema reads with those sent.
+    pub fn propagation(&mut self, catalog: &Catalog) -> Option<String> {
+        let is_due = !replace(&mut self.are_sent, true) && !self.is_empty();
+        let compares = !replace(&mut self.are_compared, true) && catalog.has_policies;
+        if !is_due && !compares {
             return None;
         }
-        let list = Vec::from_iter(self.names.keys().map(String::as_str)).join(",");
+        let read = catalog.settings.iter().filter(|_| catalog.has_policies);
+        let read = BTreeSet::from_iter(read.filter_map(|name| {
+            let name = str::from_utf8(name).ok()?;
+            let (prefix, _) = name.split_once('.')?;
+            EXCLUDED.split('|').all(|it| it != prefix).then_some(name)
+        }));
+        let values =
+            String::from_iter(read.iter().map(|it| format!(", current_setting('{it}', true)")));
+        let all = &read | &self.names.keys().map(String::as_str).collect();
+        let list = Vec::from_iter(all).join(",");
         let mut names = format!("'{{{list}}}'::text[]");
         if self.names.contains_key(UNKNOWN) {
             names += &format!(
@@ -102,7 +120,10 @@ impl Settings {
         Some(format!(
             "DO $rung_settings$ DECLARE setting text; val text; list text; \
              flag text := 'citus.propagate_set_commands'; saved text := current_setting(flag, true); \
-             BEGIN val := set_config(flag, 'local', true); FOREACH setting IN ARRAY {names} LOOP \
+             latest text := ARRAY[''{values}]; BEGIN \
+             IF NOT {is_due} AND latest = current_setting('rung.sent', true) THEN RETURN; END IF; \
+             val := set_config('rung.sent', latest, true); \
+             val := set_config(flag, 'local', true); FOREACH setting IN ARRAY {names} LOOP \
              val := current_setting(setting, true); CONTINUE WHEN val IS NULL; list := NULL; \
              IF setting = 'search_path' THEN list := ({SCHEMAS}); END IF; \
              EXECUTE format('SET LOCAL %I TO %s', setting, coalesce(list, quote_literal(val))); \

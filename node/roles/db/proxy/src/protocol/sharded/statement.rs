@@ -12,6 +12,13 @@ const MAX_NAMES: usize = 256;
 /// Functions that read no table. Pooling restores settings with them.
 const LOCAL_FUNCTIONS: &str = "set_config current_setting convert_from decode";
 
+/// Keywords and frequent built-in functions. Any other name before a parenthesis may be the app's.
+const NOT_APP_FUNCTIONS: &str = "select from where join on using and or not in any all exists as \
+    values by over filter when then else union lateral distinct array row cast coalesce nullif \
+    count sum avg min max lower upper now varchar numeric set_config current_setting convert_from \
+    decode";
+const WRITES: &str = "insert update delete merge copy truncate execute";
+
 const CATALOG_COMMANDS: &str = "create alter drop grant revoke comment refresh";
 
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -46,6 +53,10 @@ pub(super) struct Statement {
     /// Its command writes the coordinator's system catalogs.
     pub is_catalog_command: bool,
     pub may_copy: bool,
+    /// It may call a function of the app, which may be newer than the catalog.
+    pub calls_app: bool,
+    pub may_write: bool,
+    pub commits: bool,
 }
 
 /// The statements of a query, each with its offset.
@@ -84,7 +95,7 @@ impl Statement {
         it.kind = match &first.to_ascii_lowercase()[..] {
             b"begin" | b"start" => Kind::Begin,
             b"commit" | b"end" | b"rollback" | b"abort" => {
-                it.unsettles = true;
+                (it.unsettles, it.commits) = (true, is_any(first, "commit end"));
                 if has("to") || has("chain") && !has("no") { Kind::Local } else { Kind::End }
             }
             b"reset" | b"discard" if is(second, "all") => Kind::ResetAll,
@@ -118,6 +129,7 @@ impl Statement {
             it.add_setting(UNKNOWN.as_bytes(), Scope::Session);
         }
         it.scan(first, words);
+        it.may_write = it.calls_app || is_any(first, WRITES) || is(first, "with") && has(WRITES);
         if is(first, "prepare") {
             it.settings = it.settings.into_iter().map(|it| (it.0, Scope::Connection)).collect();
         } else if is(first, "select") && has("create_distributed_table_concurrently") {
@@ -164,6 +176,10 @@ impl Statement {
 
     fn read_call(&mut self, function: &[u8], arguments: Words<'_>) {
         self.has_calls |= !is_any(function, LOCAL_FUNCTIONS);
+        // Some functions of Citus refuse to run in a transaction block.
+        self.calls_app |= function.iter().any(|it| it.is_ascii_alphabetic() || !it.is_ascii())
+            && !is_any(function, NOT_APP_FUNCTIONS)
+            && !function.starts_with(b"citus_");
         if is(function, "set_config") {
             let name = match Vec::from_iter(arguments.take(6))[..] {
                 [[b'\'', name @ .., b'\''], b",", ..]

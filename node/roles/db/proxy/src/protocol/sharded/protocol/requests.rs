@@ -7,7 +7,7 @@ use bytes::BufMut;
 use rung_postgres::wire::{HEADER, Malformed, header, put, split};
 
 use super::{MAX_READ, Pending, Protocol};
-use crate::protocol::classifier::Effects;
+use crate::protocol::classifier::{Effects, Words, is_any};
 use crate::protocol::sharded::CHUNK_BYTES;
 use crate::protocol::sharded::settings::{Scope, UNKNOWN};
 use crate::protocol::sharded::statement::{Kind, Statement, parameter, parse, truncated};
@@ -26,6 +26,8 @@ const COMMIT_REFUSAL: &str = "DO $$BEGIN RAISE feature_not_supported USING \
 /// Citus does not notice writes to system catalogs, which can have no trigger; see `two_phase.sql`.
 const TWO_PHASE: &str = "DO $$BEGIN IF current_setting('transaction_read_only') = 'off' THEN \
     DELETE FROM information_schema.rung_two_phase; END IF; END$$;";
+/// The server knows of every local write, including those behind definitions that the catalog lacks.
+const IF_WRITTEN: &str = "IF pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL AND ";
 
 /// Whether more may run before the Sync after this Bind, or `None` if that is not known yet.
 fn is_batch(mut input: &[u8]) -> Option<bool> {
@@ -56,7 +58,7 @@ impl Protocol {
             {
                 break;
             }
-            if b"QPBF".contains(&kind) && self.start_request() {
+            if b"QPBF".contains(&kind) && self.start_request(kind, HEADER + read) {
                 continue;
             }
             let may_be_batch = kind == b'B' && !self.is_in_block;
@@ -77,15 +79,26 @@ impl Protocol {
     }
 
     /// Returns true if the request must wait for the catalog.
-    fn start_request(&mut self) -> bool {
+    fn start_request(&mut self, kind: u8, length: usize) -> bool {
         let has_started = replace(&mut self.request.has_started, true);
-        if has_started || self.is_in_block || self.request.skipping.is_some() {
+        if self.request.is_checked || self.is_in_block || self.request.skipping.is_some() {
             return false;
         }
-        // A new definition may change a setting, and a policy on a shard must not miss that.
-        match self.cache.recent().filter(|catalog| !catalog.has_policies) {
+        let (text, rest) = split(&self.requests.input[HEADER..length]);
+        let is_call = match kind {
+            b'Q' => Words::new(text).next().is_some_and(|first| is_any(first, "call do")),
+            b'B' => {
+                self.prepared.get(truncated(split(rest).0)).is_some_and(|it| it.kind == Kind::Call)
+            }
+            _ => false,
+        };
+        if has_started && !is_call {
+            return false;
+        }
+        // A new policy may read another setting, and a new procedure may commit.
+        match self.cache.recent().filter(|catalog| !catalog.has_policies && !is_call) {
             Some(catalog) => self.use_catalog(catalog),
-            None => self.awaits_catalog = true,
+            None => (self.awaits_catalog, self.request.is_checked) = (true, true),
         }
         self.awaits_catalog
     }
@@ -104,6 +117,7 @@ impl Protocol {
                 if name.starts_with(b"rung.") && statement.kind == Kind::Query {
                     statement = Statement::default();
                 }
+                statement.commits &= name != b"rung.commit";
                 let name = truncated(name);
                 undo = Some((name.into(), self.set_prepared(name, Some(Arc::new(statement)))));
             }
@@ -122,10 +136,6 @@ impl Protocol {
                 }
             }
             (b'Q', _) => edited = self.query(body),
-            // Drivers access large objects with FunctionCall.
-            (b'F', _) if self.is_in_block && self.force_two_phase() => {
-                self.insert_statement(TWO_PHASE);
-            }
             (b'c' | b'f', _) => self.request.is_copying = false,
             _ => {}
         }
@@ -158,7 +168,9 @@ impl Protocol {
         };
         let needs_block = is_batch
             || !self.settings.is_empty()
-            || !statement.is_catalog_command && self.writes_catalog(statement);
+            || self.catalog.has_policies
+            || !statement.is_catalog_command
+                && (statement.may_write || self.writes_catalog(statement));
         if allows_block && needs_block && !self.is_in_block {
             self.insert_statement("BEGIN");
             self.is_in_block = true;
@@ -177,11 +189,24 @@ impl Protocol {
         self.catalog.has_two_phase && !replace(&mut self.is_two_phase, true)
     }
 
+    /// The statement that makes a commit atomic if the transaction has written on the coordinator.
+    pub(super) fn before_commit(&mut self) -> Option<String> {
+        (!self.has_failed && self.force_two_phase())
+            .then(|| TWO_PHASE.replacen("IF ", IF_WRITTEN, 1))
+    }
+
     /// The statements that must precede this one in its transaction.
     fn preamble(&mut self, statement: &Statement) -> Vec<String> {
+        if statement.commits {
+            return Vec::from_iter(self.before_commit());
+        }
         let uses_shards = matches!(statement.kind, Kind::Query | Kind::Standalone | Kind::Call);
-        let mut texts = Vec::from_iter(uses_shards.then(|| self.settings.propagation()).flatten());
-        let writes_catalog = statement.is_catalog_command || self.writes_catalog(statement);
+        let mut texts =
+            Vec::from_iter(uses_shards.then(|| self.settings.propagation(&self.catalog)).flatten());
+        // Nothing can be inserted before the implicit commit of a query with several statements.
+        let writes_catalog = statement.is_catalog_command
+            || self.writes_catalog(statement)
+            || statement.may_write && !self.is_in_block;
         if uses_shards && writes_catalog && self.force_two_phase() {
             texts.push(TWO_PHASE.to_owned());
         }
@@ -202,7 +227,9 @@ impl Protocol {
             self.settings.add(UNKNOWN.as_bytes(), Scope::Session);
         }
         self.settings.are_sent &= !statement.unsettles;
+        self.settings.are_compared &= !statement.unsettles && !statement.calls_app;
         self.is_two_phase &= !statement.unsettles;
+        self.has_failed &= !statement.unsettles;
         self.has_run_ddl |= statement.uses.effects.has_any(Effects::CATALOG);
         match &statement.kind {
             Kind::Begin => self.is_in_block = true,

@@ -121,14 +121,17 @@ impl Protocol {
 
     fn ready(&mut self, status: &[u8]) -> bool {
         self.is_in_block = status != b"I";
+        self.has_failed = status == b"E";
         if self.is_in_block && self.request.owns_block {
+            self.before_commit().into_iter().for_each(|text| self.insert_statement(&text));
             self.insert_statement(if status == b"T" { "COMMIT" } else { "ROLLBACK" });
             self.insert(b'S', b"");
             return false;
         }
         self.responses.output.extend_from_slice(&take(&mut self.request).completion);
         // Nothing runs in a failed transaction before a rollback.
-        self.settings.are_sent |= status == b"E";
+        self.settings.are_sent |= self.has_failed;
+        self.settings.are_compared = self.has_failed;
         if !self.is_in_block {
             self.settings.end_transaction();
             self.is_two_phase = false;
