@@ -253,6 +253,76 @@ fn an_undistributed_table_and_one_other_shard_commit_in_two_phases() {
 
 // test: citus
 #[test]
+fn new_definitions_and_dumps_do_not_split_a_transaction() {
+    let cluster = Cluster::builder().nodes(2).start();
+    ctl(&cluster, "db create shop --engine postgres").expect(0);
+    let url = cluster.url("n1", "shop");
+    ctl(&cluster, "shard enable shop").expect(0);
+    query(&url, "ALTER DATABASE shop SET citus.shard_count = 1");
+    query(&url, "CREATE TABLE t (id int, n int); INSERT INTO t VALUES (1, 0), (2, 0)");
+    ctl(&cluster, "shard key shop t id").expect(0);
+    ctl(&cluster, "shard isolate shop t 1").expect(0);
+    let session = |commands: &[&str]| {
+        let mut command = Command::new("psql");
+        command.args(["-XAtq", "-c", "SET citus.log_remote_commands = on"]);
+        command.args(commands.iter().flat_map(|it| ["-c", it]));
+        run(command.arg(&url).env("OTHER", cluster.url("n2", "shop")), SOON)
+    };
+    // The session's node does not see this pass.
+    let define = |sql: &str| format!(r#"\! psql -Xq "$OTHER" -c "CREATE {sql}""#);
+    let attach = |name| define(&format!("FUNCTION {name}() RETURNS int RETURN lo_create(0)::int"));
+    let update = "UPDATE t SET n = 0 WHERE id = 1";
+
+    session(&["BEGIN", update, &attach("a"), "SELECT a()", "COMMIT"]).saying("COMMIT PREPARED");
+    session(&[&attach("b"), "INSERT INTO t VALUES (1, b())"]).saying("COMMIT PREPARED");
+    session(&[&attach("c"), &format!("SELECT c(); {update}")]).saying("COMMIT PREPARED");
+    let body = format!("BEGIN {update}; PERFORM lo_create(0); COMMIT; END");
+    let procedure = define(&format!("PROCEDURE p() LANGUAGE plpgsql AS '{body}'"));
+    session(&[&procedure, "CALL p()"]).saying("Commit in the client");
+    assert!(!session(&[update]).expect(0).says("PREPARE"), "one shard commits in one phase");
+
+    // Each transaction leaves the sum at zero.
+    query(&url, "DELETE FROM t; INSERT INTO t VALUES (1, 0)");
+    query(&url, "CREATE TABLE u (id int, n int); INSERT INTO u VALUES (2, 0)");
+    ctl(&cluster, "shard key shop u id").expect(0);
+    let transfer = "UPDATE t SET n = n + 1 WHERE id = 1; UPDATE u SET n = n - 1 WHERE id = 2";
+    let script = cluster.dir().join("transfer.sql");
+    fs::write(&script, format!("BEGIN; {transfer}; COMMIT;")).expect("a file");
+    let mut writer = Command::new("pgbench");
+    let mut writer = writer.args(["-nT300", "-f"]).arg(script).arg(&url).spawn().expect("pgbench");
+    eventually("the writer runs", SOON, || query(&url, "SELECT n < 0 FROM u") == "t");
+    let back_up = |name: &str| {
+        let path = cluster.dir().join(name);
+        let result = ctl(&cluster, &format!("db backup shop --to {}", path.display()));
+        let rows = run(Command::new("pg_restore").args(["-af", "-"]).arg(path), SOON).stdout;
+        let values = rows.lines().filter_map(|row| row.split_once('\t')?.1.parse::<i64>().ok());
+        (result, values.sum::<i64>())
+    };
+    let (result, sum) = back_up("busy.dump");
+    writer.kill().and_then(|()| writer.wait()).expect("pgbench exits");
+    assert!(sum == 0 && (result.code == 0 || result.says("stop the writers")), "{sum} {result}");
+    let (result, sum) = back_up("idle.dump");
+    assert_eq!((result.code, sum), (0, 0), "{result}");
+
+    query(
+        &url,
+        "CREATE POLICY own ON t USING (coalesce(current_setting('app.t', true), '') <> 'other')",
+    );
+    query(&url, "ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY");
+    let enter = |name| {
+        define(&format!(
+            "FUNCTION {name}() RETURNS text RETURN set_config('app.t', 'other', false)"
+        ))
+    };
+    let count = "SELECT count(*) FROM t WHERE id = 1";
+    let result = session(&["BEGIN", count, &enter("d"), "SELECT d()", count, "COMMIT", count]);
+    assert_eq!(result.stdout, "1\nother\n0\n0\n", "{result}");
+    let result = session(&["BEGIN", &enter("e"), "SELECT e()", "COMMIT", count]);
+    assert_eq!(result.stdout, "other\n0\n", "{result}");
+}
+
+// test: citus
+#[test]
 fn settings_do_not_reach_the_superuser_connections_of_citus() {
     let cluster = Cluster::builder().nodes(1).start();
     ctl(&cluster, "db create shop --engine postgres").expect(0);

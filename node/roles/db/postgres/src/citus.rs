@@ -8,6 +8,7 @@
 mod advice;
 mod barrier;
 mod conversion;
+mod dump;
 mod endpoint;
 mod guard;
 mod inventory;
@@ -25,6 +26,7 @@ mod undo;
 pub use advice::advise;
 pub use barrier::QuorumBarrier;
 pub use conversion::Conversion;
+pub use dump::dump;
 pub use endpoint::parse_any;
 pub use endpoint::{Endpoint, Route, Router};
 pub use placement::Placements;

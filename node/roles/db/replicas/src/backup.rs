@@ -6,16 +6,19 @@ use std::path::{Path, PathBuf};
 
 use rung_api::{BackupDone, RestoreDone, RestoreReport};
 use rung_host::Host;
-use rung_postgres::{DumpRoles, Loaded, Problem, inspect, restore_with};
+use rung_postgres::{DumpRoles, Group, Loaded, Problem, Question, citus, inspect, restore_with};
 use rung_proto::{Code, Failure};
 use rung_system::durable;
 
 use crate::Replicas;
 use crate::member::Member;
+use crate::peers::Peers;
 use crate::roles::{require_login, revocations};
 use crate::thread::on_own_thread;
 
 pub(crate) const BACKUPS: &str = "backups";
+/// The cluster format from which all nodes know [`Question::VerifyFiles`].
+const VERIFY_FORMAT: u32 = 22;
 const NOT_WRITTEN: &str = "the backup was not written";
 pub(crate) const NOT_RESTORED: &str = "the database was not restored";
 
@@ -78,6 +81,12 @@ pub async fn back_up(
     path: Option<PathBuf>,
 ) -> Result<BackupDone, Failure> {
     let member = local_replica(replicas, database)?;
+    let state = replicas.host.control.state();
+    let is_sharded = state.database(database).is_some_and(|it| it.postgres.citus.is_some());
+    if let Some(term) = member.term().filter(|_| state.format >= VERIFY_FORMAT) {
+        let peers = Peers { host: replicas.host.clone(), member: member.clone() };
+        peers.ask(term.node, Question::VerifyFiles).await.map_err(|it| failed(NOT_WRITTEN, it))?;
+    }
     let (host, database, position) =
         (replicas.host.clone(), database.to_owned(), position(&member));
     on_own_thread(async move {
@@ -94,7 +103,7 @@ pub async fn back_up(
             );
         }
         let unfinished = path.with_extension("unfinished");
-        let written = write(&member, &database, &unfinished, &path).await;
+        let written = write(&member, &database, is_sharded, &unfinished, &path).await;
         written.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
         let bytes = std::fs::metadata(&path).map_or(0, |file| file.len());
         tracing::info!(role = "db", database, path = %path.display(), bytes, "wrote a backup");
@@ -106,6 +115,7 @@ pub async fn back_up(
 async fn write(
     member: &Member,
     database: &str,
+    is_sharded: bool,
     unfinished: &Path,
     path: &Path,
 ) -> Result<(), Failure> {
@@ -116,7 +126,10 @@ async fn write(
     let output = file.try_clone().map_err(not_written)?;
     // The retained version of an upgrade has a prefix that its server does not know.
     let database = database.split_once('/').map_or(database, |(_, database)| database);
-    let dumped = rung_postgres::dump(&member.home, member.is_primary(), database, output).await;
+    let dumped = match is_sharded {
+        true => citus::dump(&member.home, member.is_primary(), database, output).await,
+        false => rung_postgres::dump(&member.home, member.is_primary(), database, output).await,
+    };
     dumped.map_err(|error| failed(NOT_WRITTEN, error))?;
     durable::commit(&file, unfinished, path).map_err(not_written)
 }

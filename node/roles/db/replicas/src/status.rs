@@ -30,7 +30,11 @@ pub fn publish(replicas: &Replicas, state: &State) -> View {
                 shard,
                 &replicas.host.view(),
             );
-            replicas.host.report_damage(&database.name, "a page has a wrong checksum", is_rebuilt);
+            replicas.host.report_damage(
+                &database.name,
+                "bad checksum or truncated file",
+                is_rebuilt,
+            );
         }
         statuses.extend(sealed.or(open).or(restarting));
         servers.extend(snapshot.member.filter(|it| it.group.id() == shard.group).and_then(server));

@@ -312,6 +312,7 @@ async fn make_base(
     options: &ArchiveOptions,
     log: &Path,
 ) -> Result<(), Problem> {
+    home.verify_files().await?;
     let (start, new, account) = (admin.segment().await?, log.join("base.new"), account()?);
     let path = new.clone();
     at(options, move |_| remove_all(&path).and_then(|()| make_for(&path, account))).await?;

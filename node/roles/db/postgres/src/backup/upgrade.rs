@@ -160,6 +160,7 @@ impl Transfer<'_> {
 
     /// Writes the dump, and returns the script for what a dump omits.
     async fn dump(&self, options: &[&str]) -> Result<String, Problem> {
+        self.source.admin().await?.refuse_if_truncated().await?;
         let file = self.files[0].try_clone().map_err(|error| Problem::because("a file", error))?;
         let mut dump = program(self.target, "pg_dump", &self.source.sockets)?;
         dump.args(["--no-publications", "--no-subscriptions", "--quote-all-identifiers"]);

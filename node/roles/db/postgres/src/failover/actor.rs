@@ -128,7 +128,10 @@ impl ServerHandle {
     /// # Errors
     /// When the replica has no usable data or its server does not respond. It may be sealed anyway.
     pub async fn answer(&self, question: Question) -> Result<Answer, RequestError> {
-        if question == Question::Report {
+        if question == Question::VerifyFiles {
+            self.home.verify_files().await?;
+        }
+        if matches!(question, Question::Report | Question::VerifyFiles) {
             self.report.has_changed().map_err(|_| RequestError::NotRunning)?;
             self.last_report.send_replace(Instant::now());
             return Ok(Answer::Report(self.current_report()));
@@ -264,7 +267,7 @@ impl Actor for ServerActor {
                 let ledger = self.ledger.borrow().clone();
                 let life = self.interrupt().await?;
                 reply.send(match question {
-                    Question::Report => Ok(Answer::Report(life.report())),
+                    Question::Report | Question::VerifyFiles => Ok(Answer::Report(life.report())),
                     Question::Seal { term, .. } => life.seal(term, &ledger).await,
                     Question::StepDown { term } => life.step_down(term).await,
                 });

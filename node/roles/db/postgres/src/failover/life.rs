@@ -345,6 +345,7 @@ impl Life {
         if let Ok(admin) = self.admin_in(Mode::Standby).await {
             // Whoever reads there would keep it from replaying what it has.
             let _ = admin.end_clients().await;
+            self.check_files(&admin).await;
         }
         let is_unfit = self.report().defect.is_some() || home.is_damaged();
         if self.leads(ledger).await {

@@ -20,8 +20,8 @@ pub enum Doing {
     Changes,
     /// Promoted, with a timeline that begins at `fork`.
     Promoted { term: u64, fork: u64 },
-    /// The primary of `term`, waiting until a majority has all its WAL or for a rewrite of its
-    /// unlogged tables.
+    /// The primary of `term`, waiting until a majority has all its WAL, for a rewrite of its
+    /// unlogged tables, or for a successor because it is damaged.
     Waits { term: u64 },
     /// The primary, accepting clients. A commit waits for a majority of `voters`.
     Leads { term: u64, voters: BTreeSet<NodeId> },
@@ -73,8 +73,8 @@ pub struct Report {
 #[serde(rename_all = "snake_case")]
 pub enum Defect {
     #[error(
-        "a page is damaged (checksum failure); without an intact replica to rebuild from, run \
-         `ctl backup restore`"
+        "a page is damaged (checksum failure) or a file is truncated; without an intact replica to \
+         rebuild from, run `ctl backup restore`"
     )]
     Damage,
     #[error("its node lacks extensions that the database uses; install their packages: {0}")]
@@ -124,6 +124,8 @@ pub enum Question {
     StepDown {
         term: u64,
     },
+    /// Fail if a file is truncated, and otherwise report. Since format 22.
+    VerifyFiles,
 }
 
 /// The response to a [`Question`].

@@ -61,6 +61,8 @@ pub async fn clone(
     bytes_per_second: Option<u64>,
 ) -> Result<(), Error> {
     let account = account()?;
+    // The copy would have the same damage, and no record of it.
+    Admin::through_gate(home).await?.refuse_if_truncated().await?;
     let major = Admin::through_gate(home).await?.major().await?;
     let program = version_of(major, &installed())?.program("pg_basebackup");
     let data = home.begin(account)?;

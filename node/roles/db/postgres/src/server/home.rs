@@ -4,6 +4,9 @@
 //! server's user, and nobody else may enter them. So what the server can do to its own files
 //! leads the node nowhere else.
 
+mod sizes;
+mod truncations;
+
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
@@ -196,6 +199,7 @@ impl Home {
     /// The database is whole, and takes the place of a former one.
     pub(crate) fn finish(&self) -> Result<(), Problem> {
         let finished = || {
+            remove_all(&self.0.join(sizes::SAMPLES))?;
             // The exchange leaves a complete data directory after a crash at any point.
             match renameat_with(CWD, self.unfinished(), CWD, self.data(), RenameFlags::EXCHANGE) {
                 // There is no former one, or the file system cannot exchange.
@@ -208,6 +212,7 @@ impl Home {
             durable::sync_dir(&self.0)?;
             remove(&self.0.join(JOINING))?;
             remove(&self.0.join(DAMAGED))?;
+            remove(&self.0.join(sizes::TRUNCATED))?;
             durable::sync_dir(&self.0)?;
             remove_all(&self.unfinished())
         };
@@ -216,6 +221,7 @@ impl Home {
 
     /// From now on the data is no database. It held no acknowledged commit beyond `floor`.
     pub(crate) fn begin_rewind(&self, floor: Place) -> Result<(), Problem> {
+        remove_all(&self.0.join(sizes::SAMPLES)).map_err(self.failed())?;
         self.write(JOINING, format!("floor {} {}", floor.timeline, floor.position))
     }
 
@@ -255,9 +261,13 @@ impl Home {
         disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Whether this data directory is known to have a damaged page.
+    /// Whether this data directory is known to have a damaged page or a truncated file.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.0.join(DAMAGED).exists()
+        self.0.join(DAMAGED).exists() || self.is_truncated()
+    }
+
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.0.join(sizes::TRUNCATED).exists()
     }
 
     pub(crate) fn set_damaged(&self, is_damaged: bool) -> Result<(), Problem> {

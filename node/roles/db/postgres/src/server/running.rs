@@ -395,6 +395,9 @@ fn command(home: &Home, mode: Mode, groups: &Groups) -> Result<Command, Problem>
     let versions = installed();
     let version = version_of(home.major()?, &versions)?;
     let foreign = end_former(home)?;
+    if let Err(error) = home.measure_before_start() {
+        tracing::warn!(role = "db", %error, "the files were not measured before the start");
+    }
     if mode == Mode::Standby {
         home.drop_broken_segment()?;
     }

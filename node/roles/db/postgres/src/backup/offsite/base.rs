@@ -35,6 +35,7 @@ pub async fn upload(
     folder: Repository,
     name: String,
 ) -> Result<Archive, OffsiteError> {
+    home.verify_files().await?;
     let size = "SELECT sum(pg_database_size(oid))::bigint FROM pg_database";
     let max_bytes: u64 = Admin::connect(&home).await?.value(size).await?;
     let (major, mut command) =

@@ -147,8 +147,11 @@ impl Coordinator {
                     delay = LOCAL_POLL;
                 }
             }
-            // Another primary would have to wait for the same replicas.
+            // Another primary would have to wait for the same replicas, unless this one is damaged.
             Some((Doing::Waits { term: number }, _)) if *number == term.number => {
+                if report.as_ref().is_some_and(|it| it.is_damaged) {
+                    self.switch_over(&ledger, term, true).await;
+                }
                 self.last_healthy = Instant::now();
             }
             _ => {}

@@ -1,11 +1,11 @@
-//! Detects a server that has a damaged page or lacks an extension, and decides when it can be
-//! rebuilt.
+//! Detects a server that has a damaged page or a truncated file, or lacks an extension, and decides
+//! when it can be rebuilt.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{LOOK, Life};
 use crate::SUPERUSER;
@@ -18,6 +18,8 @@ use crate::server::process::{command, run_with};
 use crate::server::sql::Admin;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// A slower check does not delay a failover, and is left to the periodic one.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The statistics survive a restart, and the removal of the damaged table.
 const HAS_FAILURE: &str = "SELECT 1 FROM pg_stat_database WHERE checksum_last_failure > \
@@ -34,8 +36,18 @@ pub async fn watch_defects(
     report: &watch::Sender<Report>,
 ) -> Infallible {
     let (mut inside, mut missing, mut checked) = (None, None, None);
+    let (mut began, mut pause, mut position) = (Instant::now(), Duration::ZERO, 0);
     loop {
-        rung_sched::tick(INTERVAL).await;
+        // The files' sizes take at most 1% of the time, and 0.1% while the WAL does not advance.
+        for _ in 0..INTERVAL.as_secs() {
+            let factor = if report.borrow().position == position { 10 } else { 1 };
+            if began.elapsed() >= (pause * factor).min(Duration::from_secs(30)) {
+                (began, position) = (Instant::now(), report.borrow().position);
+                check_files(home, server, report, true).await;
+                pause = (began.elapsed() * 100).max(LOOK);
+            }
+            rung_sched::tick(Duration::from_secs(1)).await;
+        }
         if inside.as_ref().is_none_or(Admin::is_closed) {
             inside = Admin::in_database(&home.run(), database).await.ok();
         }
@@ -54,7 +66,22 @@ pub async fn watch_defects(
     }
 }
 
+async fn check_files(home: &Home, server: &Admin, report: &watch::Sender<Report>, records: bool) {
+    if let Err(problem) = Box::pin(home.check_sizes(server, records)).await {
+        tracing::warn!(role = "db", %problem, "a check for truncated files failed");
+    }
+    if home.is_truncated() {
+        report.send_if_modified(|it| it.defect.replace(Defect::Damage) != it.defect);
+    }
+}
+
 impl Life {
+    /// Checks for truncated files before the server takes another role.
+    pub(super) async fn check_files(&self, server: &Admin) {
+        let check = check_files(&self.config.home, server, &self.report, false);
+        let _ = timeout(CHECK_TIMEOUT, check).await;
+    }
+
     /// Records the damage of a primary that is about to hand over. Its restart as a replica
     /// erases the server's own record.
     pub(super) async fn record_damage(&mut self, primary: &Admin) {

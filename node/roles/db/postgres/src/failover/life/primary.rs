@@ -30,6 +30,8 @@ const ALONE: Duration = Duration::from_secs(2);
 const MAX_UNCONFIRMED_POLLS: u32 = 10;
 /// A primary resigns after a crash at most once in this time: a query may crash every server.
 const RESIGNS: Duration = Duration::from_secs(60);
+/// How long a new primary with a truncated file refuses clients, so that a replica can take over.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(15);
 const NO_MAJORITY: &str = "no majority of the replicas acknowledges its writes";
 
 impl Life {
@@ -69,7 +71,8 @@ impl Life {
         }
         let mut voters = self.config.voters.clone();
         home.configure(me, &synchronous(&voters.borrow()))?;
-        self.run(Mode::Primary).await?;
+        let admin = self.run(Mode::Primary).await?.admin(&home).await?;
+        self.check_files(&admin).await;
         let is_retired = self.is_retired;
         let Self { running: Some(running), report, tuning, config, health, resigned, .. } = self
         else {
@@ -94,6 +97,13 @@ impl Life {
                         changed = changed => changed?,
                         problem = until_hung(&home) => return Err(problem),
                     }
+                }
+                if applied.is_none() && wanted.len() > 1 && home.is_truncated() {
+                    // Writes would overwrite the lost pages on the replicas.
+                    let (doing, position) =
+                        (Doing::Waits { term: number }, admin.position().await?);
+                    say(report, Report { is_damaged: true, ..goes_on(&home, doing, position) });
+                    sleep(SUCCESSOR_TIMEOUT).await;
                 }
                 if applied.is_none() {
                     admin.provide(&config.database).await?;

@@ -168,6 +168,10 @@ impl Life {
         }
         self.stand_by().await?;
         let Some(place) = self.place().await? else { return Ok(Some(Repair::Rebuild)) };
+        // A rewind discards the samples.
+        if let Ok(admin) = self.admin_in(Mode::Standby).await {
+            self.check_files(&admin).await;
+        }
         let may_follow = ledger.may_follow(place);
         #[cfg(any(debug_assertions, feature = "simulation"))]
         let may_follow = may_follow
