@@ -73,7 +73,7 @@ def hosted(rung, source):
 
 def standby(rung, source):
     it = Import(rung, source, "mirrored")
-    for names, is_refused in ("ANY 1 (first, *)", True), ("first, second", False):
+    for names, is_refused in ("ANY 1 (east, *)", True), ("east, west", False):
         source.close()
         source.start(f"synchronous_standby_names={names}", "synchronous_commit=local")
         assert ("synchronous standby" in it.run(*it.start, "--dry-run", codes=(0, 3, 5))) == is_refused
