@@ -132,6 +132,8 @@ impl TypeUse {
     /// The modifier of an array that clients know as int2vector or oidvector, which
     /// some columns of the system catalog are: its text has no braces.
     pub(crate) const VECTOR: i32 = -2;
+    /// The modifier of a vector that was cast to an array. Its subscripts still begin at 0.
+    pub(crate) const ZERO_BASED: i32 = -3;
 
     pub(crate) fn is_vector(&self) -> bool {
         matches!(self.base, PgType::Array(_)) && self.modifier == Self::VECTOR
@@ -139,7 +141,7 @@ impl TypeUse {
 
     /// By which an array's elements are counted.
     pub(crate) fn first_subscript(&self) -> i32 {
-        i32::from(!self.is_vector())
+        i32::from(!self.is_vector() && self.modifier != Self::ZERO_BASED)
     }
 
     /// The type's OID as clients are told.

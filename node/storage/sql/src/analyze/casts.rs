@@ -243,6 +243,7 @@ impl Analyzer<'_> {
             self.cacheable &= !dated;
         }
         let value = decode_text(text.as_bytes(), &plain, self.context)?;
+        let value = crate::system::resolve_names(value, &target.base, self.catalog)?;
         let sql = Expression::sql(value_literal(&value), target.base.clone());
         Ok(with_modifier(sql, target, why))
     }
@@ -258,7 +259,7 @@ impl Analyzer<'_> {
         target: &TypeUse,
         why: Conversion,
     ) -> Result<Expression, SqlError> {
-        if target.base.is_named_oid() {
+        if target.base.element().unwrap_or(&target.base).is_named_oid() {
             return Err(needs_value());
         }
         let value =

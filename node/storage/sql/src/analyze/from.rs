@@ -6,6 +6,7 @@ use sqlparser::ast::{
 };
 
 use super::Analyzer;
+use super::casts::{Conversion, common_type};
 use super::expression::{Origin, collated, quoted};
 use super::scope::{
     Place, Relations, Scope, ScopeColumn, ScopeRelation, VisibleColumn, folded, name_parts,
@@ -156,13 +157,23 @@ impl Analyzer<'_> {
             let (left_column, right_column) = (reference(&a.column), reference(&b.column));
             let (left_sql, right_sql, base) = self.comparable(left_column, "=", right_column)?;
             merged.conditions.push(format!("({left_sql} = {})", collated(&right_sql, &base)));
-            let mut column = a.column.clone();
-            if words == "RIGHT JOIN" {
-                column = b.column.clone();
-            } else if words == "FULL JOIN" {
-                column.sql = format!("coalesce({left_sql}, {right_sql})");
-                column.data_type = TypeUse { base, modifier: -1 };
-                column.origin = None;
+            let common = common_type(&[&a.column.data_type, &b.column.data_type], "JOIN/USING")?;
+            // An inner join takes the side that already has the common type.
+            let is_right = words == "RIGHT JOIN"
+                || (words == "JOIN"
+                    && a.column.data_type != common
+                    && b.column.data_type == common);
+            let mut column = if is_right { b.column.clone() } else { a.column.clone() };
+            if column.data_type != common || words == "FULL JOIN" {
+                let mut converted = |side: &ScopeColumn| {
+                    self.sql_as(reference(side), common.base.clone(), Conversion::Implicit)
+                };
+                let sql = converted(&column)?;
+                column.sql = match words {
+                    "FULL JOIN" => format!("coalesce({sql}, {})", converted(&b.column)?),
+                    _ => sql,
+                };
+                (column.data_type, column.origin) = (common, None);
             }
             merged.visible.push(VisibleColumn { relation: a.relation, column });
         }

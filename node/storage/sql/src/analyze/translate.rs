@@ -384,7 +384,12 @@ impl Analyzer<'_> {
             return self.array_of(&array.elem, &element, scope);
         }
         let expression = self.expression(expr, scope)?;
-        self.convert(expression, target, Conversion::Explicit)
+        let is_zero_based = expression.data_type.first_subscript() == 0;
+        let mut cast = self.convert(expression, target, Conversion::Explicit)?;
+        if is_zero_based && target.base.element().is_some() {
+            cast.data_type.modifier = TypeUse::ZERO_BASED;
+        }
+        Ok(cast)
     }
 
     fn interval(&mut self, interval: &Interval, scope: Scope<'_>) -> Result<Expression, SqlError> {
