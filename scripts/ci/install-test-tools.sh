@@ -220,28 +220,21 @@ install_postgres_version() {
 }
 
 # Two minor versions of PostgreSQL, unpacked into old/usr and new/usr. Debian offers two only between
-# a security update and its next point release.
+# a security update and its next point release. Those of conda-forge do not run from a copy.
 install_postgres_minors() {
     local folder=$clients_dir/postgres-minors major versions package
     [ ! -d "$folder" ] || return 0
-    rm -rf "$folder.new"
-    mkdir -p "$folder.new"/{old,new}/usr/{lib,share}/postgresql
     major=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | cut -d / -f 5 | sort -n | tail -n 1)
     [ "$(id -u)" != 0 ] || apt-get update -qq
     mapfile -t versions < <(apt-cache madison "postgresql-$major" | awk '{ print $3 }' | sort -uV)
-    if [ "${#versions[@]}" -gt 0 ] && [ "${versions[0]%%-*}" != "${versions[-1]%%-*}" ]; then
-        for package in "postgresql-$major" "postgresql-client-$major"; do
-            (cd "$folder.new/old" && apt-get download -qq "$package=${versions[0]}")
-            (cd "$folder.new/new" && apt-get download -qq "$package=${versions[-1]}")
-        done
-        find "$folder.new" -maxdepth 2 -name '*.deb' -execdir dpkg-deb --extract {} . ';' -delete
-    elif have micromamba; then
-        micromamba create --quiet --yes --prefix "$PWD/$folder.new/old/usr/lib/postgresql/17" --channel conda-forge postgresql=17.0
-        micromamba create --quiet --yes --prefix "$PWD/$folder.new/new/usr/lib/postgresql/17" --channel conda-forge postgresql=17.10
-    else
-        printf 'test: Debian offers only one version of PostgreSQL, and micromamba is missing\n' >&2
-        return 0
-    fi
+    { [ "${#versions[@]}" -gt 1 ] && [ "${versions[0]%%-*}" != "${versions[-1]%%-*}" ]; } || return 0
+    rm -rf "$folder.new"
+    mkdir -p "$folder.new"/{old,new}
+    for package in "postgresql-$major" "postgresql-client-$major"; do
+        (cd "$folder.new/old" && apt-get download -qq "$package=${versions[0]}")
+        (cd "$folder.new/new" && apt-get download -qq "$package=${versions[-1]}")
+    done
+    find "$folder.new" -maxdepth 2 -name '*.deb' -execdir dpkg-deb --extract {} . ';' -delete
     mv "$folder.new" "$folder"
 }
 

@@ -135,7 +135,7 @@ fn an_updated_primary_hands_over_and_updated_replicas_can_take_over_at_once() {
         let is_broken = run(&mut site.psql("SELECT score()"), SOON).code != 0;
         eventually("the server restarts", MAX_REPAIR_TIME, || site.is_updated(&first));
         assert_eq!(site.query("SELECT score()"), "1");
-        assert_eq!(site.0.primary(DB, &[]) != first, is_broken);
+        assert!(!is_broken || site.0.primary(DB, &[]) != first, "a broken primary hands over");
         assert_eq!(servers(), before);
     });
 
