@@ -58,6 +58,14 @@ def renames(rung, source):
     it.run("--cancel")
 
 
+def enum_hashes(rung, source):
+    it = Import(rung, source, "hashed", """
+        CREATE TYPE color AS ENUM ('red'); CREATE TABLE by_color (c color PRIMARY KEY) PARTITION BY HASH (c);
+        CREATE TABLE by_colors (c color[] PRIMARY KEY) PARTITION BY HASH (c);
+        CREATE TABLE listed (c color PRIMARY KEY) PARTITION BY LIST (c)""")
+    assert "listed" not in it.refuses(it.start, "hash of an enum", "public.by_color, public.by_colors")
+
+
 def after_the_switch(rung, source):
     it = Import(rung, source, "switched")
     it.run(*it.start)
@@ -67,7 +75,7 @@ def after_the_switch(rung, source):
         it.wait("phase", "opening")
         wait_for("the end of replication", lambda: not query(it.admin, "SELECT FROM pg_replication_slots WHERE active"))
         query(it.admin, "BEGIN READ WRITE; INSERT INTO writes (n) VALUES (1); COMMIT")
-    it.wait("problem", "written after the fence")
+    it.refuses(["--finish"], "written after the fence", "pg_drop_replication_slot")
     assert "written after the fence" in it.ctl("doctor", codes=(1,))
     query(it.url(), "INSERT INTO writes (n) VALUES (2)")
     wait_for("the dropped slot", lambda: not error_of(it.admin, it.status()["cleanup"]))
@@ -81,7 +89,7 @@ def after_the_switch(rung, source):
 
 
 if __name__ == "__main__":
-    cases = [maintenance, renames, after_the_switch]
+    cases = [maintenance, renames, enum_hashes, after_the_switch]
     with servers(1) as started:
         for case in [it for it in cases if it.__name__ in sys.argv] or cases:
             case(*started)

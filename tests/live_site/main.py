@@ -141,8 +141,8 @@ class Move(unittest.TestCase):
         self.site = [self.spawn(command, cwd=self.app, env=os.environ | variables) for command in commands]
         self.customer.address = f"{self.host}:8000"
 
-    def stop_site(self):
-        for process in self.site:
+    def stop_site(self, processes=None):
+        for process in processes or self.site:
             process.terminate()
             self.assertEqual(process.wait(60), 0)
 
@@ -150,7 +150,7 @@ class Move(unittest.TestCase):
         self.customer.await_orders(5)
         wait_for(f"jobs on {side}", lambda: len({job.split("-")[0] for it, job in self.jobs if it == side}) == 2)
 
-    def systemctl(self, verb):
+    def systemctl(self, verb, *units):
         if verb == "restart":
             self.postgres.send_signal(signal.SIGINT)
             self.postgres.wait(60)
@@ -159,10 +159,13 @@ class Move(unittest.TestCase):
             self.customer.start()
             self.await_jobs("old")
             self.customer.failures = 0
-        elif verb == "disable":
+        elif "shop-web" not in units:
+            timer, _, worker = self.site
+            self.stop_site([timer, worker])
             self.customer.await_orders(3)
-            self.assertEqual(self.customer.failures, 0, "the old site must serve until the pause")
+            self.assertEqual(self.customer.failures, 0, "the old site must serve until the finish")
             self.paused_at = time.monotonic()
+        elif verb == "disable":
             self.stop_site()
         else:
             self.start_site("new", "shop2", 6480)
@@ -173,7 +176,7 @@ class Move(unittest.TestCase):
         line = line.replace("n1.example.org", f"{self.node}:8080")
         print(f"$ {line}", flush=True)
         if line.startswith("sudo systemctl "):
-            self.systemctl(line.split()[2])
+            self.systemctl(*line.split()[2:])
         elif line.endswith(";"):
             self.sql(line)
         elif assignment := re.fullmatch(r"(\w+)=(\S+)", line):
@@ -190,7 +193,7 @@ class Move(unittest.TestCase):
             if line.endswith("maintenance shop off"):
                 self.customer.address = f"{self.node}:8080"
                 self.customer.await_orders(1)
-                print(f"the site paused for {time.monotonic() - self.paused_at:.1f} s", flush=True)
+                print(f"the site paused for at most {time.monotonic() - self.paused_at:.1f} s", flush=True)
                 self.assertRaises(psycopg.OperationalError, self.sql, "DELETE FROM orders", "shop", "shop")
                 wait_for("the slot's removal", lambda: not self.sql("SELECT slot_name FROM pg_replication_slots"))
                 self.assertEqual(int(self.rung.ctl("run", "shop", "--", "stat", "-c%Y", "media/logo")), LOGO_TIME)

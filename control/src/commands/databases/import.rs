@@ -178,6 +178,9 @@ async fn wait(screen: &Screen, client: &Client, database: &str, status: &mut Imp
             || status.progress.as_ref().is_some_and(|it| it.lag_bytes.is_some())
     };
     while status.active && !(status.phase == Phase::Following && is_observed(status)) {
+        if status.writable && status.problem.as_ref().is_some_and(|it| it.code == Code::DataLoss) {
+            break;
+        }
         let activity = Some((status.phase, status.progress.clone().unwrap_or_default().activity));
         if shown != activity || shown_at.elapsed() > PROGRESS_INTERVAL {
             let problem = status.problem.as_ref().map(|it| format!(", but {it}"));

@@ -65,6 +65,14 @@ WITH db AS (
     WHERE key IS NULL AND ARRAY[t.oid, typelem, typbasetype]::regtype[]
         && '{json,jsonpath,xml,point,line,lseg,box,path,polygon,circle}'
     UNION ALL
+    SELECT 'identity', 'these tables are partitioned by the hash of an enum, which differs on each server',
+        'stop the writers, and use --plain', partrelid::regclass::text
+    FROM pg_partitioned_table, unnest(partattrs::int2[], partclass::oid[]) k (number, class)
+    WHERE partstrat = 'h' AND partrelid IN (:relations) AND (
+        class IN (SELECT oid FROM pg_opclass WHERE opcname = 'enum_ops') OR EXISTS (
+            SELECT FROM pg_attribute JOIN pg_type t ON t.oid = atttypid JOIN pg_enum ON enumtypid = typelem
+            WHERE attrelid = partrelid AND attnum = number))
+    UNION ALL
     SELECT 'unreplicated', 'later changes of unlogged tables are not replicated',
         'run ALTER TABLE ... SET LOGGED, or use --plain or --accept-data-loss', oid::regclass::text
     FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u' AND relnamespace NOT IN (:excluded)
