@@ -8,7 +8,6 @@ use rung_sql::Written;
 
 use crate::batch::panicked;
 use crate::cancel::Cancel;
-use crate::changes::Changed;
 use crate::desk::Waiting;
 use crate::error::ShardError;
 use crate::job::{Answer, Boxed, Once, Reply};
@@ -58,7 +57,7 @@ impl Writer {
             let waiting = vec![Waiting { kept, answer }];
             let before = store.tip().sequence;
             let done = core.capture(&mut store, Commit { ticket: *ticket, epoch, waiting });
-            core.note_changes(&store, before, Changed::Unknown, Written::Anything);
+            core.note_changes(&store, before, Written::Anything);
             done
         };
         if let Err(failed) = committed {

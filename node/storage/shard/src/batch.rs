@@ -3,9 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use rung_sql::Executor;
+use rung_sql::{Executor, Footprint};
 use rusqlite::ErrorCode;
 
+use crate::claim::MAX_REPEATED_WORK;
 use crate::desk::Waiting;
 use crate::error::ShardError;
 use crate::job::{Boxed, Job, JobKind, Verdict, Written};
@@ -128,36 +129,46 @@ impl Writer {
         };
         core.meter.begin(None, Some(job.until), job.cancel.clone());
         let executor = &mut self.connected().executor;
-        let verdict = catch_unwind(AssertUnwindSafe(|| work(executor)));
+        executor.reset_locks();
+        let began = Instant::now();
+        let traced = catch_unwind(AssertUnwindSafe(|| executor.tracing_locks(false, work)));
+        let can_wait = began.elapsed() <= MAX_REPEATED_WORK;
         let stopped = core.meter.end();
         let executor = &self.connected().executor;
         if executor.connection().is_autocommit() {
-            return self.rolled_back(job, verdict.ok(), stopped);
+            return self.rolled_back(job, traced.ok().map(|(verdict, _)| verdict), stopped);
         }
-        match (verdict, stopped) {
-            (_, Some(Stopped::Evicted)) => Member::Evicted(job),
-            (_, Some(stopped)) => self.end_member(job, Err(stopped.error()), false),
-            (Err(_), _) => self.end_member(job, Err(panicked()), false),
-            (Ok(Verdict::Undo(result)), _) => self.end_member(job, Ok(result), false),
-            (Ok(Verdict::Keep(result)), None) => match executor.deferred_violation() {
+        let (result, kept, footprint) = match (traced, stopped) {
+            (_, Some(Stopped::Evicted)) => return Member::Evicted(job),
+            (_, Some(stopped)) => (Err(stopped.error()), false, Footprint::default()),
+            (Err(_), _) => (Err(panicked()), false, Footprint::default()),
+            (Ok((Verdict::Undo(result), footprint)), _) => (Ok(result), false, footprint),
+            (Ok((Verdict::Keep(result), footprint)), None) => match executor.deferred_violation() {
                 Some(violation) => {
-                    self.end_member(job, Err(ShardError::Refused(Box::new(violation))), false)
+                    (Err(ShardError::Refused(Box::new(violation))), false, footprint)
                 }
-                None => self.end_member(job, Ok(result), true),
+                None => (Ok(result), true, footprint),
             },
-        }
+        };
+        self.end_member(Done { job, result, kept }, footprint, can_wait)
     }
 
-    /// Keeps what a write has done or takes it back, also if it must wait for somebody who
-    /// has claimed a row.
-    fn end_member(&mut self, job: Job, result: Result<Boxed, ShardError>, kept: bool) -> Member {
-        let core = self.core.clone();
-        let executor = &self.connected().executor;
-        let changed = core.changes.take(executor.connection()).all();
-        let by = job.claim.as_ref().map(|claim| claim.number());
-        let may_wait = kept && !job.breaks_claims;
-        let waits = if may_wait { core.claims.wait(by, &changed) } else { None };
-        let keeps = kept && waits.is_none();
+    /// Keeps a write, or rolls it back if it has failed or must wait for a lock.
+    fn end_member(&mut self, done: Done, mut footprint: Footprint, can_wait: bool) -> Member {
+        let Done { job, result, kept } = done;
+        let claims = &self.core.claims;
+        for lock in &mut footprint.locks {
+            *lock = lock.at_commit().unwrap_or(*lock);
+        }
+        match &job.claim {
+            Some(claim) if claim.is_autocommit => footprint.drop_probes(),
+            // A draft has all its other locks.
+            Some(claim) if kept => footprint.locks = claims.deferred(claim.number),
+            _ => {}
+        }
+        let number = job.claim.as_ref().map(|claim| claim.number);
+        let waits = !claims.admit(number, &footprint.locks, kept, can_wait);
+        let keeps = kept && !waits;
         let ended = if keeps { Ok(()) } else { self.control(ROLLBACK_TO) };
         if let Err(error) = ended.and_then(|()| self.control(RELEASE)) {
             job.refuse(sqlite_error(&error));
@@ -165,13 +176,9 @@ impl Writer {
             self.roll_back();
             return Member::RolledBack;
         }
-        if let Some(ended) = waits {
-            job.comes_again(ended);
+        if waits {
+            job.comes_again(footprint);
             return Member::Answered;
-        }
-        if keeps {
-            core.claims.keep(by, changed);
-            self.claims.extend(job.claim.clone());
         }
         Member::Done(Done { job, result, kept })
     }

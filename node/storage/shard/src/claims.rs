@@ -1,302 +1,408 @@
-//! Rows that transactions have changed in their drafts, and have read since: until they
-//! end, others do not change them. That keeps what was read true without executing it once
-//! more. Nothing relies on it: a transaction whose rows are changed all the same is told,
-//! and looks at everything when it is committed.
+//! The lock table of a primary: which transaction holds which [`Lock`], and which waits.
+//!
+//! Locks are freed when the writer commits, which is before snapshots show the commit. The table
+//! therefore also retains the locks of recent commits, to recognize a snapshot that is too old.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rung_sql::Lock;
 use tokio::sync::oneshot;
-use tokio::time::timeout_at;
 
-use crate::cancel::Cancel;
-use crate::changes::{Changed, Row};
 use crate::error::ShardError;
 
-/// Comes when whoever was waited for has ended.
-pub(crate) type Ended = oneshot::Receiver<()>;
+/// Resolves when its sender is dropped.
+pub(crate) type Wakeup = oneshot::Receiver<()>;
 
-/// What is said of who waited for that in vain.
-pub(crate) const HELD: &str = "waited for another transaction that has changed the same row";
-
-/// Waits for the end of who has claimed something, until a time.
-///
-/// # Errors
-/// [`ShardError::Canceled`].
-pub(crate) async fn until_ended(
-    ended: Ended,
-    until: Instant,
-    cancel: &Cancel,
-) -> Result<(), ShardError> {
-    tokio::select! {
-        biased;
-        // Either way it is time to look again.
-        _ = timeout_at(until.into(), ended) => Ok(()),
-        () = cancel.canceled() => Err(ShardError::Canceled),
-    }
-}
-
-/// Who has claimed what, and what was changed lately.
-#[derive(Default)]
-pub(crate) struct Claims(Mutex<Book>);
+/// How often a waiter checks its blockers. After this long, new requests also queue behind it, so
+/// that a statement that needs many locks does not starve.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of settled entries whose locks are retained for older snapshots.
+const RETAINED_ENTRIES: u64 = 16;
 
 #[derive(Default)]
-struct Book {
-    owners: HashMap<Row, u64>,
-    claimers: HashMap<u64, Claimer>,
+pub(crate) struct Claims(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    /// By key: the owners and their modes.
+    holders: HashMap<u64, Vec<(u64, u16)>>,
+    owners: HashMap<u64, Owner>,
     numbers: u64,
-    /// What was changed in the transaction that the writer has open, and who waits for its
-    /// end.
-    open: Option<Changed>,
-    waiting: Vec<oneshot::Sender<()>>,
-    /// What was committed, by the sequence of its position, which readers may not see yet.
-    recent: VecDeque<(u64, Changed)>,
-    /// What was committed up to this sequence is not in `recent` any more.
+    /// The oldest first.
+    requests: Vec<Request>,
+    /// The locks of the writes in the open batch, their owners, and the waiters for its end.
+    open: Vec<Lock>,
+    committing: Vec<u64>,
+    open_waiters: Vec<oneshot::Sender<()>>,
+    /// The locks of commits, by the sequence of their entry.
+    recent: VecDeque<(u64, Vec<Lock>)>,
+    /// Entries up to this sequence are no longer in `recent`.
     forgotten: u64,
 }
 
 #[derive(Default)]
-struct Claimer {
-    rows: Vec<Row>,
-    is_broken: bool,
-    waits_for: Option<u64>,
-    /// Who waits for its end. It is told by their being dropped.
-    waiting: Vec<oneshot::Sender<()>>,
+struct Owner {
+    locks: Vec<Lock>,
+    /// Its locks are only reservations for its next attempt, so they do not block the writer.
+    is_autocommit: bool,
+    is_overridden: bool,
+    /// `None` during a statement.
+    idle_since: Option<Instant>,
+    aborted: Option<ShardError>,
 }
 
-/// What became of the wish to claim rows.
-pub(crate) enum Taken {
-    All,
-    /// The snapshot is older than what is remembered.
-    TooOld,
-    /// Some of them were changed by what is at this sequence, which is not in the snapshot.
+/// It is granted as a whole.
+struct Request {
+    owner: u64,
+    locks: Vec<Lock>,
+    since: Instant,
+    _wakeup: Option<oneshot::Sender<()>>,
+}
+
+/// Whether a snapshot shows the current version of some rows.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Visibility {
+    Current,
+    /// The snapshot predates the retained commits.
+    Unknown,
+    /// The entry with this sequence has changed one of them.
     ChangedAt(u64),
-    /// Another has some of them.
-    Held(Ended),
 }
 
 impl Claims {
-    /// One more who may claim rows. He must be released.
-    pub fn register(&self) -> u64 {
-        let mut book = self.0.lock();
-        book.numbers += 1;
-        let number = book.numbers;
-        book.claimers.insert(number, Claimer::default());
+    /// Adds an owner, which must be released.
+    pub fn register(&self, is_autocommit: bool) -> u64 {
+        let mut table = self.0.lock();
+        table.numbers += 1;
+        let number = table.numbers;
+        table.owners.insert(number, Owner { is_autocommit, ..Owner::default() });
         number
     }
 
-    /// He claims nothing any more.
     pub fn release(&self, number: u64) {
-        let mut book = self.0.lock();
-        book.disown(number);
-        book.claimers.remove(&number);
+        let mut table = self.0.lock();
+        table.requests.retain(|request| request.owner != number);
+        table.retain(number, &[]);
+        table.owners.remove(&number);
     }
 
-    /// Claims what one has changed, and `more`, with a snapshot of this sequence. Where others
-    /// have some of it he waits, or breaks their claims if that is what he `breaks`, or if
-    /// they wait for him. The rows are his from then on, also if his snapshot turns out to be
-    /// too old.
-    pub fn take(
-        &self,
-        number: u64,
-        (rows, more): (&HashSet<Row>, &[Row]),
-        seen: u64,
-        breaks: bool,
-    ) -> Taken {
-        let mut book = self.0.lock();
-        if let Some(ended) = book.wait(Some(number), rows.iter().chain(more), breaks) {
-            return Taken::Held(ended);
+    /// Frees all locks of an owner except those in `locks`.
+    pub fn retain(&self, number: u64, locks: &[Lock]) {
+        self.0.lock().retain(number, locks);
+    }
+
+    /// Marks the start of a statement.
+    ///
+    /// # Errors
+    /// The reason why the transaction has lost its locks.
+    pub fn enter(&self, number: u64) -> Result<(), ShardError> {
+        let mut table = self.0.lock();
+        let owner = table.owners.get_mut(&number).ok_or(ShardError::Lost)?;
+        owner.idle_since = None;
+        owner.aborted.clone().map_or(Ok(()), Err)
+    }
+
+    /// Marks the end of a statement, and withdraws its request.
+    pub fn leave(&self, number: u64) {
+        let mut table = self.0.lock();
+        table.requests.retain(|request| request.owner != number);
+        table.owners.entry(number).and_modify(|owner| owner.idle_since = Some(Instant::now()));
+    }
+
+    /// Grants the locks, or queues the request and returns false.
+    pub fn request(&self, number: u64, locks: &[Lock]) -> bool {
+        let mut table = self.0.lock();
+        let since = Instant::now();
+        let is_free = table.may_grant(number, locks, since);
+        match is_free {
+            true => table.grant(number, locks),
+            false => table.requests.push(Request {
+                owner: number,
+                locks: locks.to_vec(),
+                since,
+                _wakeup: None,
+            }),
         }
-        book.own(number, rows.iter().chain(more));
-        if seen < book.forgotten {
-            return Taken::TooOld;
-        }
-        let touches = |changed: &Changed| match changed {
-            Changed::Rows(changed) => {
-                changed.iter().any(|row| rows.contains(row) || more.contains(row))
+        is_free
+    }
+
+    /// Returns `None` once the owner's request is granted. After it has waited for `max_idle`,
+    /// blockers that were idle for as long are aborted.
+    ///
+    /// # Errors
+    /// [`ShardError::Deadlock`], or as [`Claims::enter`].
+    pub fn poll(&self, number: u64, max_idle: Duration) -> Result<Option<Wakeup>, ShardError> {
+        let mut table = self.0.lock();
+        let position = |table: &Table| table.requests.iter().position(|it| it.owner == number);
+        if let Some(at) = position(&table) {
+            let Request { locks, since, .. } = &table.requests[at];
+            let is_idle = |owner: &u64| {
+                let idle_since = table.owners.get(owner).and_then(|owner| owner.idle_since);
+                idle_since.is_some_and(|idle_since| idle_since.max(*since).elapsed() >= max_idle)
+            };
+            for owner in Vec::from_iter(table.blockers(number, locks, false).filter(is_idle)) {
+                table.abort(owner, ShardError::TransactionTooLong(max_idle));
             }
-            Changed::Unknown => !rows.is_empty() || !more.is_empty(),
+            table.grant_requests();
+        }
+        let Some(at) = position(&table) else {
+            return table
+                .owners
+                .get(&number)
+                .and_then(|it| it.aborted.clone())
+                .map_or(Ok(None), Err);
         };
-        if book.open.as_ref().is_some_and(touches) {
-            return Taken::Held(book.end_of_open());
-        }
-        let mut unseen = book.recent.iter().rev().take_while(|(sequence, _)| *sequence > seen);
-        match unseen.find(|(_, changed)| touches(changed)) {
-            Some((sequence, _)) => Taken::ChangedAt(*sequence),
-            None => Taken::All,
-        }
-    }
-
-    /// Whom a write waits for before it may be kept, if it waits for anybody: it has changed
-    /// these rows.
-    pub fn wait(&self, number: Option<u64>, changed: &Changed) -> Option<Ended> {
-        match changed {
-            Changed::Rows(rows) if !rows.is_empty() => {
-                self.0.lock().wait(number, rows.iter(), false)
+        let awaited = table.awaited_by(number);
+        if awaited.contains(&number) {
+            // A statement that only probes can do without waiting, as if it had come earlier.
+            let only_probes =
+                |it: &Request| it.locks.iter().all(|it| it.is_probe() || it.modes == Lock::INTENT);
+            if table
+                .requests
+                .extract_if(.., |it| awaited.contains(&it.owner) && only_probes(it))
+                .count()
+                == 0
+            {
+                table.requests.remove(at);
+                return Err(ShardError::Deadlock);
             }
-            _ => None,
+            drop(table);
+            return self.poll(number, max_idle);
+        }
+        let (sender, wakeup) = oneshot::channel();
+        table.requests[at]._wakeup = Some(sender);
+        Ok(Some(wakeup))
+    }
+
+    /// Records the transaction that holds the writer, whose locks its commit frees.
+    pub fn set_writer(&self, number: u64) {
+        self.0.lock().committing = vec![number];
+    }
+
+    /// The transaction that holds the writer was aborted while its client is idle.
+    pub fn abort_writer(&self, why: &ShardError) {
+        let mut table = self.0.lock();
+        for owner in std::mem::take(&mut table.committing) {
+            table.abort(owner, why.clone());
         }
     }
 
-    /// The writer keeps what this one has changed, or somebody who claims nothing. Whoever has
-    /// claimed it learns of that.
-    pub fn keep(&self, by: Option<u64>, changed: Changed) {
-        let mut book = self.0.lock();
-        book.change(by, &changed);
-        book.open.get_or_insert_with(Changed::nothing).add(changed);
+    /// Grants locks to the transaction that holds the writer, unless it has to wait.
+    pub fn take_on_writer(&self, number: u64, locks: &[Lock], can_wait: bool) -> bool {
+        let mut table = self.0.lock();
+        let passes = table.pass(number, locks, can_wait);
+        if passes {
+            table.grant(number, locks);
+        }
+        passes
     }
 
-    /// Nothing is kept of what the writer has changed.
+    /// The locks that an owner's deferred foreign keys need at commit.
+    pub fn deferred(&self, number: u64) -> Vec<Lock> {
+        let table = self.0.lock();
+        let locks = table.owners.get(&number).into_iter().flat_map(|owner| &owner.locks);
+        locks.filter_map(|lock| lock.at_commit()).collect()
+    }
+
+    /// Checks a member of a batch, and adds it to the open batch if it `is_kept`. Returns false if
+    /// it has to wait.
+    pub fn admit(
+        &self,
+        number: Option<u64>,
+        locks: &[Lock],
+        is_kept: bool,
+        can_wait: bool,
+    ) -> bool {
+        let mut table = self.0.lock();
+        let passes = table.pass(number.unwrap_or(0), locks, can_wait);
+        if passes && is_kept {
+            table.open.extend(locks);
+            table.committing.extend(number);
+        }
+        passes
+    }
+
+    /// The end of the open batch, if that has changed one of these rows.
+    pub fn end_of_batch(&self, locks: &[Lock]) -> Option<Wakeup> {
+        let mut table = self.0.lock();
+        conflict(locks, &table.open).then(|| {
+            let (sender, wakeup) = oneshot::channel();
+            table.open_waiters.push(sender);
+            wakeup
+        })
+    }
+
+    /// For a snapshot at the sequence `seen`.
+    pub fn visibility(&self, locks: &[Lock], seen: u64) -> Visibility {
+        let table = self.0.lock();
+        let mut unseen = table.recent.iter().rev().take_while(|(sequence, _)| *sequence > seen);
+        match unseen.find(|(_, committed)| conflict(locks, committed)) {
+            Some((sequence, _)) => Visibility::ChangedAt(*sequence),
+            None if seen < table.forgotten => Visibility::Unknown,
+            None => Visibility::Current,
+        }
+    }
+
+    /// The writer has rolled back.
     pub fn drop_open(&self) {
-        let mut book = self.0.lock();
-        book.open = None;
-        book.waiting.clear();
+        let mut table = self.0.lock();
+        (table.open, table.committing, table.open_waiters) = Default::default();
     }
 
-    /// What the writer has kept, and `more`, was committed, and will be at this sequence. All
-    /// who begin see what is at `settled` and before.
-    pub fn commit(&self, (sequence, settled): (u64, u64), more: Changed) {
-        let mut book = self.0.lock();
-        while let Some((first, _)) = book.recent.front()
-            && *first <= settled
+    /// The writer has committed. `sequence` is that of its entry, unless it changed no page.
+    pub fn commit(&self, sequence: Option<u64>, settled: u64) {
+        let mut table = self.0.lock();
+        let mut locks = std::mem::take(&mut table.open);
+        for number in std::mem::take(&mut table.committing) {
+            locks.extend(table.owners.get(&number).into_iter().flat_map(|owner| &owner.locks));
+            table.retain(number, &[]);
+        }
+        table.open_waiters.clear();
+        let Some(sequence) = sequence else { return };
+        while let Some((first, _)) =
+            table.recent.pop_front_if(|(first, _)| *first + RETAINED_ENTRIES <= settled)
         {
-            book.forgotten = book.forgotten.max(*first);
-            book.recent.pop_front();
+            table.forgotten = table.forgotten.max(first);
         }
-        // What was there was taken back.
-        while book.recent.back().is_some_and(|(last, _)| *last > sequence) {
-            book.recent.pop_back();
-        }
-        book.change(None, &more);
-        let mut all = book.open.take().unwrap_or(Changed::nothing());
-        all.add(more);
-        book.waiting.clear();
-        match book.recent.back_mut() {
-            Some((last, before)) if *last == sequence => before.add(all),
-            _ if all == Changed::nothing() => {}
-            _ => book.recent.push_back((sequence, all)),
+        // Later entries were rolled back.
+        while table.recent.pop_back_if(|(last, _)| *last > sequence).is_some() {}
+        match table.recent.back_mut() {
+            Some((last, earlier)) if *last == sequence => earlier.append(&mut locks),
+            _ => table.recent.push_back((sequence, locks)),
         }
     }
 
-    /// What was committed after this sequence has changed nothing.
+    /// The commits after this sequence have changed nothing.
     pub fn forget_after(&self, sequence: u64) {
-        let mut book = self.0.lock();
-        while book.recent.back().is_some_and(|(last, _)| *last > sequence) {
-            book.recent.pop_back();
+        self.0.lock().recent.retain(|(entry, _)| *entry <= sequence);
+    }
+
+    /// The replica's role has changed. If it was the primary, all transactions are lost.
+    pub fn forget(&self, was_primary: bool) {
+        self.drop_open();
+        let mut table = self.0.lock();
+        table.recent.clear();
+        if was_primary {
+            table.requests.clear();
+            for owner in Vec::from_iter(table.owners.keys().copied()) {
+                table.abort(owner, ShardError::Lost);
+            }
         }
     }
 
-    /// This copy is not the primary any more, or has become it: all claims are broken. What
-    /// was committed before is seen by all, or is nowhere.
-    pub fn forget(&self) {
-        let mut book = self.0.lock();
-        let owners: Vec<u64> = book.claimers.keys().copied().collect();
-        owners.into_iter().for_each(|owner| book.break_claims(owner));
-        book.recent.clear();
-        book.open = None;
-        book.waiting.clear();
-    }
-
-    /// Whether rows that he has claimed were changed by others.
-    pub fn is_broken(&self, number: u64) -> bool {
-        self.0.lock().claimers.get(&number).is_none_or(|claimer| claimer.is_broken)
-    }
-
-    /// Whether anybody has claimed anything.
-    #[cfg(test)]
-    fn is_empty(&self) -> bool {
-        let book = self.0.lock();
-        book.owners.is_empty() && book.claimers.is_empty()
+    /// Whether a write that could not wait has ignored one of the owner's locks.
+    pub fn is_overridden(&self, number: u64) -> bool {
+        self.0.lock().owners.get(&number).is_none_or(|owner| owner.is_overridden)
     }
 }
 
-impl Book {
-    fn own<'a>(&mut self, number: u64, rows: impl Iterator<Item = &'a Row>) {
-        let Some(claimer) = self.claimers.get_mut(&number) else { return };
-        for row in rows {
-            if self.owners.insert(*row, number) != Some(number) {
-                claimer.rows.push(*row);
-            }
-        }
+fn conflict(wanted: &[Lock], held: &[Lock]) -> bool {
+    wanted.iter().any(|lock| held.iter().any(|it| it.key == lock.key && lock.waits_for(it.modes)))
+}
+
+impl Table {
+    fn is_autocommit(&self, number: u64) -> bool {
+        self.owners.get(&number).is_some_and(|owner| owner.is_autocommit)
     }
 
-    fn disown(&mut self, number: u64) {
-        let Some(claimer) = self.claimers.get_mut(&number) else { return };
-        for row in std::mem::take(&mut claimer.rows) {
-            self.owners.remove(&row);
-        }
+    fn blockers(
+        &self,
+        number: u64,
+        locks: &[Lock],
+        is_on_writer: bool,
+    ) -> impl Iterator<Item = u64> {
+        let holders = locks.iter().flat_map(|lock| {
+            let holders = self.holders.get(&lock.key).into_iter().flatten();
+            holders.filter(|(_, modes)| lock.waits_for(*modes)).map(|(owner, _)| *owner)
+        });
+        holders.filter(move |it| *it != number && !(is_on_writer && self.is_autocommit(*it)))
     }
 
-    fn break_claims(&mut self, number: u64) {
-        self.disown(number);
-        if let Some(claimer) = self.claimers.get_mut(&number) {
-            claimer.is_broken = true;
-            claimer.waiting.clear();
+    /// Whether the writer may proceed. If it cannot wait, it overrides its blockers.
+    fn pass(&mut self, number: u64, locks: &[Lock], can_wait: bool) -> bool {
+        let blockers = Vec::from_iter(self.blockers(number, locks, true));
+        for blocker in blockers.iter().filter(|_| !can_wait) {
+            self.owners.entry(*blocker).and_modify(|owner| owner.is_overridden = true);
         }
+        blockers.is_empty() || !can_wait
     }
 
-    fn end_of_open(&mut self) -> Ended {
-        let (sender, ended) = oneshot::channel();
-        self.waiting.push(sender);
-        ended
-    }
-
-    fn change(&mut self, by: Option<u64>, changed: &Changed) {
-        if self.owners.is_empty() {
-            return;
-        }
-        let mut owners: Vec<u64> = match changed {
-            Changed::Rows(rows) => {
-                rows.iter().filter_map(|row| self.owners.get(row).copied()).collect()
-            }
-            Changed::Unknown => self.owners.values().copied().collect(),
+    fn may_grant(&self, number: u64, locks: &[Lock], since: Instant) -> bool {
+        let has_priority = |other: &Request| {
+            other.since + POLL_INTERVAL <= since
+                && since.elapsed() < POLL_INTERVAL
+                && conflict(&other.locks, locks)
+                && !self.blockers(other.owner, &other.locks, false).any(|it| it == number)
         };
-        owners.retain(|owner| Some(*owner) != by);
-        owners.into_iter().for_each(|owner| self.break_claims(owner));
+        self.blockers(number, locks, self.is_autocommit(number)).next().is_none()
+            && !self.requests.iter().any(has_priority)
     }
 
-    fn wait<'a>(
-        &mut self,
-        number: Option<u64>,
-        rows: impl Iterator<Item = &'a Row>,
-        breaks: bool,
-    ) -> Option<Ended> {
-        self.waits(number, None);
-        for row in rows {
-            let Some(owner) = self.owners.get(row).copied() else { continue };
-            if Some(owner) == number {
-                continue;
+    fn grant(&mut self, number: u64, locks: &[Lock]) {
+        let Some(owner) = self.owners.get_mut(&number) else { return };
+        for lock in locks.iter().filter(|lock| !lock.is_probe()) {
+            let holders = self.holders.entry(lock.key).or_default();
+            match holders.iter_mut().find(|(holder, _)| *holder == number) {
+                Some((_, modes)) if *modes & lock.modes == lock.modes => continue,
+                Some((_, modes)) => *modes |= lock.modes,
+                None => holders.push((number, lock.modes)),
             }
-            if breaks || number.is_some_and(|number| self.waits_for(owner, number)) {
-                self.break_claims(owner);
-                continue;
-            }
-            self.waits(number, Some(owner));
-            let (sender, ended) = oneshot::channel();
-            self.claimers.entry(owner).or_default().waiting.push(sender);
-            return Some(ended);
-        }
-        None
-    }
-
-    fn waits(&mut self, number: Option<u64>, owner: Option<u64>) {
-        if let Some(claimer) = number.and_then(|number| self.claimers.get_mut(&number)) {
-            claimer.waits_for = owner;
+            owner.locks.push(*lock);
         }
     }
 
-    /// Whether one waits for another, be it through others. Nobody waits for himself, so
-    /// this ends.
-    fn waits_for(&self, one: u64, other: u64) -> bool {
-        let mut at = one;
-        while let Some(next) = self.claimers.get(&at).and_then(|claimer| claimer.waits_for) {
-            if next == other {
-                return true;
+    fn grant_requests(&mut self) {
+        let mut at = 0;
+        while let Some(request) = self.requests.get(at) {
+            if self.may_grant(request.owner, &request.locks, request.since) {
+                let request = self.requests.remove(at);
+                self.grant(request.owner, &request.locks);
+            } else {
+                at += 1;
             }
-            at = next;
         }
-        false
+    }
+
+    fn retain(&mut self, number: u64, locks: &[Lock]) {
+        let Some(owner) = self.owners.get_mut(&number).filter(|it| !it.locks.is_empty()) else {
+            return;
+        };
+        let mut held = std::mem::take(&mut owner.locks);
+        for Lock { key, .. } in &held {
+            let Some(holders) = self.holders.get_mut(key) else { continue };
+            holders.retain(|(holder, _)| *holder != number);
+            if holders.is_empty() {
+                self.holders.remove(key);
+            }
+        }
+        let mut needed: HashMap<u64, u16> = HashMap::new();
+        locks.iter().for_each(|lock| *needed.entry(lock.key).or_default() |= lock.modes);
+        held.retain_mut(|lock| {
+            lock.modes &= needed.get(&lock.key).unwrap_or(&0);
+            lock.modes != 0
+        });
+        self.grant(number, &held);
+        self.grant_requests();
+    }
+
+    fn abort(&mut self, number: u64, why: ShardError) {
+        self.owners.entry(number).and_modify(|owner| owner.aborted = Some(why));
+        self.retain(number, &[]);
+    }
+
+    /// The owners that one waits for, also through others.
+    fn awaited_by(&self, number: u64) -> HashSet<u64> {
+        let (mut next, mut seen) = (vec![number], HashSet::new());
+        while let Some(owner) = next.pop() {
+            for request in self.requests.iter().filter(|request| request.owner == owner) {
+                next.extend(
+                    self.blockers(owner, &request.locks, false).filter(|it| seen.insert(*it)),
+                );
+            }
+        }
+        seen
     }
 }
 
@@ -304,177 +410,80 @@ impl Book {
 mod tests {
     use super::*;
 
-    fn take(claims: &Claims, number: u64, rows: &[Row], seen: u64) -> Taken {
-        claims.take(number, (&rows.iter().copied().collect(), &[]), seen, false)
+    const NEVER: Duration = Duration::from_secs(3600);
+
+    fn update(key: u64) -> [Lock; 1] {
+        [Lock { key, modes: Lock::UPDATE }]
     }
 
-    fn takes_all(claims: &Claims, number: u64, rows: &[Row]) -> bool {
-        matches!(take(claims, number, rows, 0), Taken::All)
+    fn is_granted(claims: &Claims, number: u64) -> bool {
+        claims.poll(number, NEVER).unwrap().is_none()
     }
 
-    fn waits(claims: &Claims, number: u64, rows: &[Row]) -> Ended {
-        match take(claims, number, rows, 0) {
-            Taken::Held(ended) => ended,
-            _ => panic!("it is held by nobody"),
+    #[test]
+    fn waiters_are_granted_in_order_and_nothing_remains() {
+        let claims = Claims::default();
+        let owners = [(); 3].map(|()| claims.register(false));
+        assert_eq!(owners.map(|it| claims.request(it, &update(1))), [true, false, false]);
+        claims.release(owners[0]);
+        assert!(is_granted(&claims, owners[1]) && !is_granted(&claims, owners[2]));
+        claims.release(owners[1]);
+        assert!(is_granted(&claims, owners[2]));
+        claims.release(owners[2]);
+        let table = claims.0.lock();
+        assert!(table.holders.is_empty() && table.owners.is_empty() && table.requests.is_empty());
+    }
+
+    #[test]
+    fn the_request_that_closes_a_cycle_fails() {
+        let claims = Claims::default();
+        let owners = [(); 3].map(|()| claims.register(false));
+        assert!(owners.iter().all(|it| claims.request(*it, &update(*it))));
+        for pair in owners.windows(2) {
+            assert!(!claims.request(pair[0], &update(pair[1])) && !is_granted(&claims, pair[0]));
         }
-    }
-
-    fn rows(rows: &[Row]) -> Changed {
-        Changed::Rows(rows.to_vec())
-    }
-
-    /// Committed by those who claim nothing.
-    fn commit(claims: &Claims, place: (u64, u64), changed: &[Changed]) {
-        changed.iter().for_each(|changed| claims.keep(None, changed.clone()));
-        claims.commit(place, Changed::nothing());
+        assert!(!claims.request(owners[2], &update(owners[0])));
+        assert_eq!(claims.poll(owners[2], NEVER).err(), Some(ShardError::Deadlock));
     }
 
     #[test]
-    fn who_wants_a_claimed_row_waits_until_its_owner_ends() {
+    fn autocommit_writes_that_have_waited_share_a_batch() {
         let claims = Claims::default();
-        let (one, other) = (claims.register(), claims.register());
-        assert!(takes_all(&claims, one, &[1, 2]) && takes_all(&claims, one, &[2, 3]));
-        assert!(takes_all(&claims, other, &[4]));
-        let mut ended = waits(&claims, other, &[4, 3]);
-        let mut writes = claims.wait(None, &rows(&[1])).unwrap();
-        assert!(claims.wait(Some(one), &rows(&[1, 2, 3])).is_none());
-        assert!(ended.try_recv() == Err(oneshot::error::TryRecvError::Empty));
-        claims.release(one);
-        for ended in [&mut ended, &mut writes] {
-            assert!(ended.try_recv() == Err(oneshot::error::TryRecvError::Closed));
+        let holder = claims.register(false);
+        let waiters = [(); 2].map(|()| claims.register(true));
+        assert!(claims.request(holder, &update(1)));
+        assert!(waiters.iter().all(|it| !claims.request(*it, &update(1))));
+        claims.release(holder);
+        assert!(waiters.iter().all(|it| is_granted(&claims, *it)));
+        assert!(claims.admit(None, &update(1), true, true));
+        assert!(!claims.request(claims.register(false), &update(1)));
+    }
+
+    #[test]
+    fn a_new_request_queues_behind_a_starving_one_unless_it_blocks_that() {
+        let claims = Claims::default();
+        let [holder, bulk, newcomer] = [(); 3].map(|()| claims.register(false));
+        assert!(claims.request(holder, &update(1)));
+        assert!(!claims.request(bulk, &[update(1), update(2), update(3)].concat()));
+        claims.0.lock().requests[0].since -= POLL_INTERVAL;
+        assert!(!claims.request(newcomer, &update(2)));
+        assert!(claims.request(holder, &update(3)));
+    }
+
+    #[test]
+    fn a_snapshot_must_include_the_last_commit_that_locked_the_row() {
+        let claims = Claims::default();
+        let owner = claims.register(false);
+        assert!(claims.request(owner, &update(1)));
+        assert!(claims.admit(Some(owner), &update(2), true, true));
+        assert!(claims.end_of_batch(&update(2)).is_some());
+        claims.commit(Some(5), 4);
+        for key in [1, 2] {
+            assert_eq!(claims.visibility(&update(key), 4), Visibility::ChangedAt(5));
+            assert_eq!(claims.visibility(&update(key), 5), Visibility::Current);
         }
-        assert!(takes_all(&claims, other, &[4, 3]));
-        assert!(!claims.is_broken(other));
-        claims.release(other);
-        assert!(claims.is_empty());
-    }
-
-    #[test]
-    fn who_would_wait_for_one_who_waits_for_him_breaks_his_claims() {
-        let claims = Claims::default();
-        let [one, two, three] = [(); 3].map(|()| claims.register());
-        for (number, row) in [(one, 1), (two, 2), (three, 3)] {
-            assert!(takes_all(&claims, number, &[row]));
-        }
-        let _waiting = (waits(&claims, one, &[2]), waits(&claims, two, &[3]));
-        assert!(takes_all(&claims, three, &[1]));
-        assert_eq!([one, two, three].map(|it| claims.is_broken(it)), [true, false, false]);
-        // It waits for nobody once it has what it waited for.
-        claims.release(three);
-        assert!(takes_all(&claims, two, &[3]));
-        let _waiting = waits(&claims, one, &[2]);
-    }
-
-    #[test]
-    fn who_has_waited_for_long_enough_breaks_them() {
-        let claims = Claims::default();
-        let (one, other) = (claims.register(), claims.register());
-        assert!(takes_all(&claims, one, &[1, 2]));
-        assert!(matches!(claims.take(other, (&HashSet::from([1]), &[]), 0, true), Taken::All));
-        assert!(claims.is_broken(one));
-        // All of them: it looks at everything anyway.
-        assert!(takes_all(&claims, other, &[2]));
-    }
-
-    #[test]
-    fn who_changes_a_claimed_row_breaks_the_claim_and_his_own_he_may_change() {
-        let claims = Claims::default();
-        let [one, two, three] = [(); 3].map(|()| claims.register());
-        for (number, row) in [(one, 1), (two, 2), (three, 3)] {
-            assert!(takes_all(&claims, number, &[row]));
-        }
-        claims.keep(Some(one), rows(&[1, 9]));
-        assert!(!claims.is_broken(one));
-        claims.keep(None, rows(&[2]));
-        assert!(claims.is_broken(two));
-        claims.keep(Some(one), Changed::Unknown);
-        assert_eq!([one, two, three].map(|it| claims.is_broken(it)), [false, true, true]);
-        claims.commit((1, 0), rows(&[1]));
-        assert!(claims.is_broken(one));
-    }
-
-    #[test]
-    fn what_a_snapshot_lacks_cannot_be_claimed() {
-        let claims = Claims::default();
-        let one = claims.register();
-        commit(&claims, (5, 4), &[rows(&[1]), rows(&[2])]);
-        commit(&claims, (6, 4), &[rows(&[3])]);
-        assert!(matches!(take(&claims, one, &[2, 8], 4), Taken::ChangedAt(5)));
-        assert!(matches!(take(&claims, one, &[1, 3], 5), Taken::ChangedAt(6)));
-        assert!(matches!(take(&claims, one, &[1, 2], 5), Taken::All));
-        commit(&claims, (7, 6), &[Changed::Unknown]);
-        assert!(matches!(take(&claims, one, &[8], 5), Taken::TooOld));
-        assert!(matches!(take(&claims, one, &[8], 6), Taken::ChangedAt(7)));
-        assert!(matches!(take(&claims, one, &[], 6), Taken::All));
-        assert!(matches!(take(&claims, one, &[8], 7), Taken::All));
-    }
-
-    #[test]
-    fn who_must_see_more_first_owns_what_he_wants() {
-        let claims = Claims::default();
-        let (one, other) = (claims.register(), claims.register());
-        commit(&claims, (5, 4), &[rows(&[1])]);
-        assert!(matches!(take(&claims, one, &[1], 4), Taken::ChangedAt(5)));
-        assert!(matches!(take(&claims, other, &[1], 5), Taken::Held(_)));
-        assert!(matches!(take(&claims, one, &[1], 5), Taken::All));
-        claims.keep(None, rows(&[1]));
-        assert!(claims.is_broken(one));
-    }
-
-    #[test]
-    fn who_wants_what_the_writer_has_open_waits_for_its_end() {
-        let claims = Claims::default();
-        let one = claims.register();
-        claims.keep(None, rows(&[1]));
-        let mut ended = waits(&claims, one, &[1]);
-        assert!(ended.try_recv() == Err(oneshot::error::TryRecvError::Empty));
-        assert!(takes_all(&claims, one, &[2]));
-        commit(&claims, (5, 4), &[]);
-        assert!(ended.try_recv() == Err(oneshot::error::TryRecvError::Closed));
-        assert!(matches!(take(&claims, one, &[1], 4), Taken::ChangedAt(5)));
-        assert!(!claims.is_broken(one));
-        claims.keep(None, rows(&[3]));
-        claims.drop_open();
-        assert!(matches!(take(&claims, one, &[3], 4), Taken::All));
-    }
-
-    #[test]
-    fn who_waits_for_a_claim_that_is_broken_is_told() {
-        let claims = Claims::default();
-        let (one, other) = (claims.register(), claims.register());
-        assert!(takes_all(&claims, one, &[1]));
-        let mut ended = waits(&claims, other, &[1]);
-        claims.keep(None, rows(&[1]));
-        assert!(ended.try_recv() == Err(oneshot::error::TryRecvError::Closed));
-        assert!(claims.is_broken(one));
-        claims.drop_open();
-        assert!(takes_all(&claims, other, &[1]));
-        claims.forget();
-        assert!(claims.is_broken(other));
-    }
-
-    #[test]
-    fn commits_that_become_one_entry_are_one() {
-        let claims = Claims::default();
-        let one = claims.register();
-        commit(&claims, (5, 0), &[rows(&[1])]);
-        commit(&claims, (5, 0), &[rows(&[2])]);
-        commit(&claims, (5, 0), &[rows(&[])]);
-        for row in [1, 2] {
-            assert!(matches!(take(&claims, one, &[row], 4), Taken::ChangedAt(5)));
-        }
-        claims.forget();
-        assert!(takes_all(&claims, one, &[1, 2]));
-    }
-
-    #[test]
-    fn what_was_taken_back_was_not_changed() {
-        let claims = Claims::default();
-        let one = claims.register();
-        commit(&claims, (5, 0), &[rows(&[1])]);
-        commit(&claims, (6, 0), &[rows(&[2])]);
-        commit(&claims, (5, 0), &[rows(&[3])]);
-        assert!(matches!(take(&claims, one, &[3], 4), Taken::ChangedAt(5)));
-        assert!(matches!(take(&claims, one, &[2], 4), Taken::All));
+        assert_eq!(claims.visibility(&update(3), 4), Visibility::Current);
+        claims.commit(Some(100), 99);
+        assert_eq!(claims.visibility(&update(3), 4), Visibility::Unknown);
     }
 }

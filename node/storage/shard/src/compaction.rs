@@ -5,7 +5,6 @@ use std::sync::Arc;
 use rung_pages::{Compaction, FileUsage};
 use rung_sql::Written;
 
-use crate::changes::Changed;
 use crate::desk::Waiting;
 use crate::error::ShardError;
 use crate::job::{Answer, Reply};
@@ -47,7 +46,7 @@ impl Writer {
         let (waiting, before) = (vec![Waiting { kept: true, answer }], store.tip().sequence);
         let captured = core.capture(&mut store, Commit { ticket, epoch, waiting });
         // No row has changed, so optimistic transactions and cached results stay valid.
-        core.note_changes(&store, before, Changed::nothing(), Written::Tables([].into()));
+        core.note_changes(&store, before, Written::Tables([].into()));
         drop(store);
         if let Err(failed) = captured {
             self.take_back(failed);

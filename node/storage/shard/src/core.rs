@@ -13,7 +13,6 @@ use rung_sql::SequenceValues;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::archive::Hold;
-use crate::changes::ChangeLog;
 use crate::claims::Claims;
 use crate::config::ShardConfig;
 use crate::confirm::Unconfirmed;
@@ -71,8 +70,6 @@ pub(crate) struct Core {
     contention: Mutex<Contention>,
     /// What drafts need to stay as it is.
     pub claims: Claims,
-    /// What the writer changes.
-    pub changes: ChangeLog,
     /// When which table was written.
     pub writes: WriteLog,
     /// What sequences have given in this epoch.
@@ -179,7 +176,6 @@ impl Core {
             under_way: UnderWay::new(),
             contention: Mutex::new(Contention::new(config.limits.contention)),
             claims: Claims::default(),
-            changes: ChangeLog::default(),
             writes: WriteLog::default(),
             sequences,
             keeps_room: AtomicBool::new(false),
@@ -295,12 +291,13 @@ impl Core {
 
     /// Changes what the copy does, and answers those who cannot wait any longer.
     pub fn set_state(&self, state: CopyState) {
+        let was_primary;
         let (refused, lost, waiting) = {
             let mut desk = self.desk();
             if desk.state == state || matches!(desk.state, CopyState::Stopped(_)) {
                 return;
             }
-            let was_primary = desk.epoch().is_some();
+            was_primary = desk.epoch().is_some();
             desk.state = state.clone();
             self.led_epoch.fetch_max(desk.epoch().unwrap_or(0), Ordering::Relaxed);
             let ends = matches!(state, CopyState::Stopped(_));
@@ -316,7 +313,7 @@ impl Core {
             (refused, lost, if ends { desk.in_flight.take_all() } else { Vec::new() })
         };
         // Nobody waits for a draft that is lost.
-        self.claims.forget();
+        self.claims.forget(was_primary);
         self.state.send_replace(state);
         self.bell.notify_all();
         refused.into_iter().for_each(|(job, error)| job.refuse(error));

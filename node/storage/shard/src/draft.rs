@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rung_pages::draft_bytes;
-use rung_sql::{Executor, SqlError, Tape};
+use rung_sql::{Executor, SqlError};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::cancel::Cancel;
-use crate::changes::Changes;
+use crate::claim::Claim;
 use crate::core::Core;
 use crate::error::ShardError;
 use crate::read::{Attempt, Holder, elsewhere};
 use crate::readers::ReadConnection;
-use crate::steps::{Step, Steps};
+use crate::steps::{Done, Steps};
 use crate::token::Token;
 use crate::turn::{Length, Stopped, Turn};
 
@@ -52,18 +52,20 @@ pub enum Trial<R> {
 pub enum Part {
     /// It reads, and what it has read must be so when the transaction ends.
     RepeatableRead,
-    /// It reads, and sees what is committed by then. When the transaction ends that need
-    /// not be so any more, but for rows that the transaction itself has changed.
+    /// A read at `READ COMMITTED`. It sees all earlier commits, and is not validated.
     CommittedRead,
-    /// It writes, and makes of each row that it changes what depends on that row alone.
+    /// A write or locking read at `READ COMMITTED` whose effect depends only on the rows that it
+    /// locks.
     RowWrite,
-    /// The same, but which rows it changes depends on what is in them. When the transaction
-    /// ends that need not be so any more for the rows that it has not changed.
-    ConditionalWrite,
-    /// It writes what depends on other rows, too.
+    /// A write at `READ COMMITTED` that depends on other rows too. It takes the writer, which keeps
+    /// those from changing.
+    WideWrite,
+    /// Any other write or locking read. It is always validated.
     Write,
-    /// It takes the writer, so that its outcome cannot change. A snapshot only rehearses it.
-    Locking,
+    /// Sets the savepoint with this number.
+    Savepoint(usize),
+    /// Discards the steps after that savepoint, and frees their locks.
+    RollbackTo(usize),
 }
 
 impl<R> Trial<R> {
@@ -84,14 +86,6 @@ pub(crate) enum Tried<R> {
     Writer,
 }
 
-/// How a part was executed.
-pub(crate) struct Done {
-    tape: Tape,
-    took: Duration,
-    has_changed: bool,
-    changes: Changes,
-}
-
 /// A transaction on its snapshot.
 pub(crate) struct Draft {
     core: Arc<Core>,
@@ -104,10 +98,10 @@ pub(crate) struct Draft {
     has_changed: bool,
     /// It has changed more than it shall keep in memory.
     is_large: bool,
-    /// What was executed last shall be executed again and is not in the steps, or the
-    /// snapshot has gone.
+    /// The snapshot must be replaced: it is too old, has ended, or has changes that are not in the
+    /// steps.
     is_ahead: bool,
-    steps: Steps,
+    pub steps: Steps,
 }
 
 /// What it sees, until a checkpoint must be made.
@@ -172,14 +166,10 @@ impl Snapshot {
         cancel: &Cancel,
     ) -> Result<bool, ShardError> {
         let replayed = with_sandbox(&self.holder, |sandbox| {
-            let log = sandbox.changes.clone();
-            execute(sandbox, None, until, cancel, &mut |executor, _| steps.again(executor, &log))
+            execute(sandbox, None, until, cancel, &mut |executor, _| steps.again(executor))
         })?;
-        let Tried::Done(replayed, done) = replayed else { return Ok(false) };
-        replayed?;
-        steps.forget_inserted();
-        steps.note(done.changes);
-        Ok(true)
+        let Tried::Done(replayed, _) = replayed else { return Ok(false) };
+        replayed.map(|()| true)
     }
 
     /// Ends it.
@@ -195,13 +185,13 @@ impl Draft {
     /// A draft, if there can be one now.
     pub fn begin(core: &Arc<Core>) -> Option<Self> {
         // Before it is looked whether the shard is handed over, which waits for it.
-        let steps = Steps::new(core);
+        let steps = Steps::new(Claim::new(core, false));
         Snapshot::begin(core).map(|begun| Self::on(begun, steps))
     }
 
     /// As [`Draft::begin`], after the checkpoint that is to be made, if it is soon.
     pub async fn begin_after_checkpoint(core: &Arc<Core>, until: Instant) -> Option<Self> {
-        let steps = Steps::new(core);
+        let steps = Steps::new(Claim::new(core, false));
         let begun = Snapshot::begin_after_checkpoint(core, until).await;
         begun.map(|begun| Self::on(begun, steps))
     }
@@ -225,7 +215,7 @@ impl Draft {
     /// Whether a part may be executed here.
     pub fn takes<R>(&self, trial: &Trial<R>) -> bool {
         match trial {
-            Trial::Never | Trial::Kept { part: Part::Locking, .. } => false,
+            Trial::Never | Trial::Kept { part: Part::WideWrite, .. } => false,
             Trial::Forgotten => true,
             Trial::Kept { key, .. } => {
                 self.steps.len() < self.core.config.limits.draft_statements
@@ -250,7 +240,7 @@ impl Draft {
         if cancel.is_canceled() {
             return Err(ShardError::Canceled);
         }
-        self.core.under_way.acts(self.steps.claim().number());
+        self.core.under_way.acts(self.steps.claim.number);
         let tried = with_sandbox(&self.snapshot.holder, |sandbox| {
             let executor = &mut sandbox.executor;
             let length = catch_unwind(AssertUnwindSafe(|| length(executor)));
@@ -304,35 +294,17 @@ impl Draft {
         self.position
     }
 
-    /// Notes what was executed. If it has changed nothing it may be let go, where
-    /// [`Draft::place`] says so.
+    /// See [`Steps::add`].
     pub fn note<R: 'static>(
         &mut self,
-        trial: Trial<R>,
-        may_let_go: bool,
-        (result, done): (&R, Done),
-        mut work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
+        trial: &Trial<R>,
+        is_current: bool,
+        executed: (&R, Done),
+        work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
     ) {
-        if let Trial::Kept { key, outcome, part } = trial {
-            self.has_write |= !matches!(part, Part::RepeatableRead | Part::CommittedRead);
-            if part == Part::Write {
-                self.steps.open();
-            }
-            let changed = self.steps.note(done.changes);
-            let is_let_go = may_let_go && !done.has_changed;
-            if !is_let_go {
-                self.steps.spent += done.took;
-            }
-            let again = move |executor: &mut Executor| outcome(&work(executor, &Turn::new(true)));
-            self.steps.add(Step {
-                key,
-                tape: done.tape,
-                outcome: outcome(result),
-                is_let_go,
-                changed,
-                again: Mutex::new(Box::new(again)),
-            });
-        }
+        self.has_write |=
+            !matches!(trial.part(), None | Some(Part::RepeatableRead | Part::CommittedRead));
+        self.steps.add(trial, is_current, executed, work);
     }
 
     /// What is to be executed by the writer, who need not commit what only reads.
@@ -371,11 +343,11 @@ fn execute<R>(
     cancel: &Cancel,
     work: &mut impl FnMut(&mut Executor, &Turn) -> R,
 ) -> Result<Tried<R>, ShardError> {
-    let ReadConnection { executor, meter, changes: log, .. } = sandbox;
+    let ReadConnection { executor, meter, .. } = sandbox;
     let turn = Turn::new(budget.is_none());
-    let (began, changes) = (Instant::now(), executor.connection().total_changes());
     meter.begin(budget, Some(until), cancel.clone());
-    let executed = catch_unwind(AssertUnwindSafe(|| executor.recording(|it| work(it, &turn))));
+    let record = |executor: &mut Executor| executor.recording(|it| work(it, &turn));
+    let executed = catch_unwind(AssertUnwindSafe(|| Done::of(executor, None, record)));
     let stopped = meter.end();
     // SQLite rolls all back when it interrupts what writes, or has no memory. The writer
     // has what was done before.
@@ -386,12 +358,7 @@ fn execute<R>(
         (_, Some(stopped @ (Stopped::Deadline | Stopped::Canceled))) => Err(stopped.error()),
         (_, Some(Stopped::Budget)) => Ok(Tried::Long),
         (Ok(_), None) if turn.moves() => Ok(Tried::Long),
-        (Ok((result, tape)), None) if !tape.is_refused() => {
-            let has_changed = executor.connection().total_changes() != changes;
-            let changes = log.take(executor.connection());
-            let took = began.elapsed();
-            Ok(Tried::Done(result, Done { tape, took, has_changed, changes }))
-        }
+        (Ok((result, done)), None) if !done.tape.is_refused() => Ok(Tried::Done(result, done)),
         _ => Ok(Tried::Writer),
     }
 }

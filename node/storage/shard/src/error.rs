@@ -49,6 +49,12 @@ pub enum ShardError {
     /// the same any more: others have committed meanwhile (40001).
     #[error("could not serialize access due to concurrent update; nothing was changed")]
     Changed,
+    /// Transactions wait for each other's row locks (40P01).
+    #[error("deadlock detected")]
+    Deadlock,
+    /// A row lock was not free within `lock_timeout`, or at once with `NOWAIT` (55P03).
+    #[error("could not obtain lock on row: another transaction holds it")]
+    LockTimeout,
     /// The disk under the copy has no room.
     #[error("no space is left on the disk of the shard's primary; nothing was changed")]
     DiskFull,
@@ -83,6 +89,11 @@ pub enum ShardError {
 }
 
 impl ShardError {
+    /// Whether the transaction is over. Otherwise only its statement has failed.
+    pub fn ends_transaction(&self) -> bool {
+        !matches!(self, Self::TimedOut(_) | Self::Canceled | Self::Deadlock | Self::LockTimeout)
+    }
+
     /// Whether it may have been done, or may yet be.
     pub fn outcome_unknown(&self) -> bool {
         *self == ShardError::OutcomeUnknown

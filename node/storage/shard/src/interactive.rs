@@ -10,28 +10,31 @@ use rung_runtime::{Activity, ActivityGuard};
 use rung_sql::Executor;
 use tokio::sync::oneshot;
 
+use crate::attempt::{Attempt, Attempted};
 use crate::batch::panicked;
 use crate::cancel::Cancel;
+use crate::claim::{Claim, MAX_REPEATED_WORK};
 use crate::confirm::latest_epoch;
 use crate::core::Core;
-use crate::draft::rehearsal::{Performed, Rehearsal};
+use crate::draft::rehearsal::Rehearsal;
 use crate::draft::{Draft, Trial, Tried};
 use crate::error::ShardError;
 use crate::job::{self, Answer, Boxed, Once, Stage};
 use crate::shard::Shard;
-use crate::steps::{Claim, Steps};
+use crate::steps::Steps;
 use crate::token::Token;
 use crate::transaction::{Part, Step, until_settled};
 use crate::turn::{Length, Stopped, Turn};
 use crate::writer::Writer;
 
+/// A transaction with more statements cannot release the writer to wait for a lock.
+const MAX_STEPS: usize = 1_000;
+
 /// The end of a transaction that its client holds.
 pub(crate) struct Handle {
     core: Arc<Core>,
     number: u64,
-    /// Of the draft that it was. Others shall not read what it is about to change.
-    claim: Option<Arc<Claim>>,
-    /// All statements so far, as long as the next one can be rehearsed after them.
+    /// All statements so far, as long as they can be replayed.
     steps: Option<Box<Steps>>,
     /// Why the transaction is over, once it is.
     ended: Arc<Mutex<Option<ShardError>>>,
@@ -65,6 +68,7 @@ impl Drop for Handle {
 pub struct WriteTransaction {
     shard: Shard,
     state: State,
+    claim: Arc<Claim>,
     _activity: ActivityGuard,
 }
 
@@ -81,6 +85,8 @@ impl WriterHold {
 enum State {
     Draft(Box<Draft>),
     Held(Handle),
+    /// It has released the writer to wait for a lock.
+    Released(Box<Steps>),
     Over(ShardError),
 }
 
@@ -95,7 +101,11 @@ impl Shard {
 impl WriteTransaction {
     fn new(shard: &Shard, state: State) -> Self {
         let activity = shard.activity().begin(shard.core().config.limits.hand_over_patience);
-        Self { shard: shard.clone(), state, _activity: activity }
+        let claim = match &state {
+            State::Draft(draft) => Arc::clone(&draft.steps.claim),
+            _ => Claim::new(shard.core(), false),
+        };
+        Self { shard: shard.clone(), state, claim, _activity: activity }
     }
 
     pub(crate) fn held(shard: &Shard, handle: Handle) -> Self {
@@ -106,12 +116,12 @@ impl WriteTransaction {
         Self::new(shard, State::Draft(Box::new(draft)))
     }
 
-    /// Lets results that the pending commits do not affect leave before those are settled. A
-    /// former draft does that anyway. Call this before the first statement.
+    /// Records the statements, so that they can be rehearsed, and the transaction can release the
+    /// writer to wait for a lock. A former draft does that anyway. Call this before the first one.
     #[must_use]
     pub fn with_rehearsals(mut self) -> Self {
         if let State::Held(handle) = &mut self.state {
-            handle.steps = Some(Box::new(Steps::new(&handle.core)));
+            handle.steps = Some(Box::new(Steps::new(Arc::clone(&self.claim))));
         }
         self
     }
@@ -127,7 +137,7 @@ impl WriteTransaction {
     /// error is up to the caller.
     ///
     /// # Errors
-    /// After all of them but [`ShardError::TimedOut`] the transaction is over.
+    /// See [`ShardError::ends_transaction`].
     pub async fn run<R: Send + 'static>(
         &mut self,
         deadline: Duration,
@@ -135,7 +145,16 @@ impl WriteTransaction {
         work: impl FnOnce(&mut Executor) -> R + Send + 'static,
     ) -> Result<R, ShardError> {
         let until = Instant::now() + deadline;
-        self.hold(until, cancel).await?.run(until, cancel, work).await
+        let (_busy, claim) = (self.claim.enter()?, Arc::clone(&self.claim));
+        let work = move |executor: &mut Executor| {
+            claim.core.claims.set_writer(claim.number);
+            let (result, footprint) = executor.tracing_locks(false, work);
+            claim.core.claims.take_on_writer(claim.number, &footprint.locks, false);
+            (result, false)
+        };
+        let handle = self.hold(until, cancel).await?;
+        handle.steps = None;
+        handle.run(until, cancel, work).await
     }
 
     /// Executes a part on the calling thread if `length` says that it is short, and as
@@ -169,13 +188,14 @@ impl WriteTransaction {
         mut work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
     ) -> Result<R, ShardError> {
         let until = Instant::now() + deadline;
+        let _busy = self.claim.enter()?;
         if let State::Draft(draft) = &mut self.state
             && draft.takes(&trial)
         {
-            let tried = draft.place(trial.part(), until, cancel, &mut length, &mut work).await;
-            let (mut tried, may_let_go) = match tried {
+            let tried = draft.place(&trial, until, cancel, &mut length, &mut work).await;
+            let (mut tried, is_current) = match tried {
                 Ok(tried) => tried,
-                Err(error @ (ShardError::TimedOut(_) | ShardError::Canceled)) => return Err(error),
+                Err(error) if !error.ends_transaction() => return Err(error),
                 Err(error) => {
                     self.state = State::Over(error.clone());
                     return Err(error);
@@ -185,53 +205,98 @@ impl WriteTransaction {
                 (tried, work) = draft.run_long(until, cancel, work).await?;
             }
             if let Tried::Done(result, done) = tried {
-                draft.note(trial, may_let_go, (&result, done), work);
+                draft.note(&trial, is_current, (&result, done), work);
                 return Ok(result);
             }
         }
-        let handle = self.hold(until, cancel).await?;
-        let rehearsal = handle.steps.take().and_then(|steps| {
-            Rehearsal::new(&handle.core, *steps, trial, (until, cancel), &mut work)
-        });
-        match rehearsal {
-            Some(rehearsal) => handle.perform(until, cancel, rehearsal, work).await,
-            None => handle.run_short(until, cancel, length, work).await,
+        self.run_on_writer((until, cancel), trial, length, work).await
+    }
+
+    /// If a row is locked, this releases the writer, waits, and replays the transaction.
+    async fn run_on_writer<R: Send + 'static>(
+        &mut self,
+        (until, cancel): (Instant, &Cancel),
+        trial: Trial<R>,
+        mut length: impl FnMut(&mut Executor) -> Length,
+        work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
+    ) -> Result<R, ShardError> {
+        let (work, mut has_waited) = (Arc::new(Mutex::new(work)), false);
+        let mut work = move |executor: &mut Executor, turn: &Turn| work.lock()(executor, turn);
+        loop {
+            // A draft may also have taken locks for this statement.
+            let is_repeated = !matches!(self.state, State::Held(_));
+            let claim = Arc::clone(&self.claim);
+            let handle = self.hold(until, cancel).await?;
+            let mut steps = handle.steps.take().filter(|steps| steps.len() < MAX_STEPS);
+            let rehearsal = steps.as_mut().and_then(|steps| {
+                Rehearsal::new(&handle.core, steps, &trial, (until, cancel), &mut work)
+            });
+            let is_rehearsed = rehearsal.is_some();
+            let length = |it: &mut Executor| if is_rehearsed { Length::Long } else { length(it) };
+            let part = trial.part().filter(|_| steps.is_some());
+            let replay_time = steps.as_ref().map(|steps| steps.spent);
+            let (mut attempt, own) =
+                (Attempt { claim, part, replay_time, has_waited, rehearsal }, work.clone());
+            let run = move |executor: &mut Executor, turn: &Turn| {
+                attempt.run(executor, |it| own(it, turn))
+            };
+            match handle.run_short(until, cancel, length, run).await? {
+                Attempted::Done(result, done) => {
+                    handle.steps =
+                        steps.filter(|_| done.is_some() || matches!(trial, Trial::Forgotten));
+                    if let (Some(steps), Some(done)) = (&mut handle.steps, done) {
+                        steps.add(&trial, true, (&result, done), work);
+                        if is_repeated {
+                            steps.free_other_locks(&[]);
+                        }
+                    }
+                    return Ok(result);
+                }
+                Attempted::Blocked(footprint) => {
+                    steps.iter().for_each(|steps| steps.free_other_locks(&footprint.locks));
+                    let released = steps.map_or(State::Over(ShardError::Changed), State::Released);
+                    if let State::Held(handle) = std::mem::replace(&mut self.state, released) {
+                        handle.rollback().await;
+                    }
+                    self.claim.acquire(&footprint, (until, cancel), || ()).await?;
+                    has_waited = true;
+                }
+                Attempted::Failed(error) => return Err(error),
+            }
         }
     }
 
-    /// Takes the writer, if the transaction does not have it, and does with it what was
-    /// done in the draft.
+    /// Takes the writer, if the transaction does not have it, and replays its steps there.
     async fn hold(&mut self, until: Instant, cancel: &Cancel) -> Result<&mut Handle, ShardError> {
-        if let State::Draft(_) = self.state {
-            let state = std::mem::replace(&mut self.state, State::Over(ShardError::Lost));
-            let State::Draft(draft) = state else { unreachable!("it was looked at above") };
-            let taken = self.take_writer(draft, until, cancel).await;
-            self.state = taken.map_or_else(State::Over, State::Held);
-        }
+        let held = match std::mem::replace(&mut self.state, State::Over(ShardError::Lost)) {
+            State::Draft(draft) => self.take_writer(draft.into_steps()?, until, cancel).await,
+            State::Released(steps) => self.take_writer(*steps, until, cancel).await,
+            State::Held(handle) => Ok(handle),
+            State::Over(error) => Err(error),
+        };
+        self.state = held.map_or_else(State::Over, State::Held);
         match &mut self.state {
             State::Held(handle) => Ok(handle),
             State::Over(error) => Err(error.clone()),
-            State::Draft(_) => unreachable!("it has ended above"),
+            State::Draft(_) | State::Released(_) => unreachable!("it has ended above"),
         }
     }
 
     async fn take_writer(
         &self,
-        draft: Box<Draft>,
+        mut steps: Steps,
         until: Instant,
         cancel: &Cancel,
     ) -> Result<Handle, ShardError> {
-        let mut steps = draft.into_steps()?;
         let mut handle = self.shard.take_writer(until, cancel).await?;
         if !steps.is_empty() {
-            handle.claim = Some(Arc::clone(steps.claim()));
-            let core = Arc::clone(&handle.core);
             let work = move |executor: &mut Executor| {
-                let replayed = steps.again(executor, &core.changes).map(|()| steps);
+                steps.claim.core.claims.set_writer(steps.claim.number);
+                let replayed = steps.again(executor).map(|()| steps);
                 let is_same = replayed.is_ok();
                 (replayed, is_same)
             };
-            steps = handle.run_judged(until, cancel, work).await??;
+            steps = handle.run(until, cancel, work).await??;
         }
         handle.steps = Some(Box::new(steps));
         Ok(handle)
@@ -244,23 +309,39 @@ impl WriteTransaction {
     /// After all others it was rolled back.
     pub async fn commit(self, deadline: Duration) -> Result<Token, ShardError> {
         let until = Instant::now() + deadline;
+        let (claims, number) = (&self.shard.core().claims, self.claim.number);
+        let _busy = self.claim.enter()?;
         match self.state {
-            State::Draft(draft) if draft.only_reads() && draft.has_write => {
+            State::Draft(draft) if !draft.only_reads() || claims.is_overridden(number) => {
+                self.shard.commit_draft(draft.into_steps()?, until).await
+            }
+            State::Draft(draft) if draft.has_write => {
                 match latest_epoch(self.shard.core(), self.shard.group(), deadline).await {
                     Some(latest) if latest <= draft.epoch => Ok(draft.position()),
                     _ => Err(ShardError::Lost),
                 }
             }
             // It has seen one snapshot.
-            State::Draft(draft) if draft.only_reads() => Ok(draft.position()),
-            State::Draft(draft) => self.shard.commit_draft(draft.into_steps()?, until).await,
-            State::Held(handle) => handle.commit(until).await,
+            State::Draft(draft) => Ok(draft.position()),
+            State::Released(steps) => self.shard.commit_draft(*steps, until).await,
+            State::Held(mut handle) => {
+                let steps = handle.steps.take().filter(|steps| steps.spent <= MAX_REPEATED_WORK);
+                let is_free =
+                    claims.take_on_writer(number, &claims.deferred(number), steps.is_some());
+                // Group commit would wait for the steps as for another transaction.
+                let Some(steps) = steps.filter(|_| !is_free) else {
+                    return handle.commit(until).await;
+                };
+                handle.rollback().await;
+                self.shard.commit_draft(*steps, until).await
+            }
             State::Over(error) => Err(error),
         }
     }
 
     /// Takes everything back.
     pub async fn rollback(self) {
+        self.shard.core().claims.retain(self.claim.number, &[]);
         if let State::Held(handle) = self.state {
             handle.rollback().await;
         }
@@ -269,28 +350,17 @@ impl WriteTransaction {
 
 impl Handle {
     pub fn new(core: Arc<Core>, number: u64, ended: Arc<Mutex<Option<ShardError>>>) -> Self {
-        Self { core, number, claim: None, steps: None, ended }
+        Self { core, number, steps: None, ended }
     }
 
-    /// See [`WriteTransaction::run`].
+    /// See [`WriteTransaction::run`]. The work also returns whether its result may leave before the
+    /// preceding commits are settled.
     async fn run<R: Send + 'static>(
-        &mut self,
-        until: Instant,
-        cancel: &Cancel,
-        work: impl FnOnce(&mut Executor) -> R + Send + 'static,
-    ) -> Result<R, ShardError> {
-        self.run_judged(until, cancel, move |executor| (work(executor), false)).await
-    }
-
-    /// As [`Handle::run`]. The work also says whether its result may leave before the preceding
-    /// commits are settled.
-    async fn run_judged<R: Send + 'static>(
         &mut self,
         until: Instant,
         cancel: &Cancel,
         work: impl FnOnce(&mut Executor) -> (R, bool) + Send + 'static,
     ) -> Result<R, ShardError> {
-        self.steps = None;
         let (reply, answer) = oneshot::channel();
         let work: Once = Box::new(move |executor| Box::new(work(executor)));
         let may_leave =
@@ -301,53 +371,27 @@ impl Handle {
         Ok(result.downcast::<(R, bool)>().expect("the result is of the work's own type").0)
     }
 
-    async fn perform<R: Send + 'static>(
-        &mut self,
-        until: Instant,
-        cancel: &Cancel,
-        rehearsal: Rehearsal<R>,
-        work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
-    ) -> Result<R, ShardError> {
-        let work = move |executor: &mut Executor| {
-            let performed = rehearsal.perform(executor, work);
-            if performed.is_err() && !executor.connection().is_autocommit() {
-                // The statement's effect is unknown. If this fails too, so does the commit.
-                let _ = executor.connection().execute_batch("ROLLBACK");
-            }
-            let is_same = matches!(performed, Ok(Performed::Same(..)));
-            (performed, is_same)
-        };
-        let performed = self.run_judged(until, cancel, work).await??;
-        match performed {
-            Performed::Same(result, steps) => {
-                self.steps = Some(Box::new(steps));
-                Ok(result)
-            }
-            Performed::Different(result) => Ok(result),
-        }
-    }
-
     /// See [`WriteTransaction::run_short`].
     async fn run_short<R: Send + 'static>(
         &mut self,
         until: Instant,
         cancel: &Cancel,
         length: impl FnMut(&mut Executor) -> Length,
-        mut work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
+        mut work: impl FnMut(&mut Executor, &Turn) -> (R, bool) + Send + 'static,
     ) -> Result<R, ShardError> {
         let Some(result) = self.run_here(until, cancel, length, &mut work)? else {
             let work = move |executor: &mut Executor| work(executor, &Turn::new(true));
             return self.run(until, cancel, work).await;
         };
-        if let Some(settled) = until_settled(&self.core) {
+        if !matches!(result, Ok((_, true)))
+            && let Some(settled) = until_settled(&self.core)
+        {
             self.wait(settled, until, cancel.clone()).await?;
         }
-        result
+        result.map(|(result, _)| result)
     }
 
-    async fn commit(mut self, until: Instant) -> Result<Token, ShardError> {
-        // Group commit would wait for them as for another transaction.
-        self.steps = None;
+    async fn commit(self, until: Instant) -> Result<Token, ShardError> {
         let (reply, answer) = oneshot::channel();
         match self.take_short() {
             Some((mut writer, epoch)) => {

@@ -6,15 +6,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use rung_pages::Compaction;
-use rung_sql::Executor;
+use rung_sql::{Executor, Footprint};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::cancel::Cancel;
-use crate::claims::Ended;
+use crate::claim::Claim;
 use crate::error::ShardError;
 use crate::interactive::Handle;
-use crate::steps::Claim;
 use crate::token::Token;
 
 /// How long after its deadline work that is being executed is waited for: it has
@@ -44,10 +43,9 @@ pub(crate) struct Job {
     pub stage: Stage,
     /// It has rolled back a whole batch, and is executed in one of its own.
     pub apart: bool,
-    /// It is the end of a draft, which may take place while nothing else begins.
+    /// Set for the end of a draft, which may take place while nothing else begins, and for a write
+    /// that has waited for locks.
     pub claim: Option<Arc<Claim>>,
-    /// It has waited for claims of others for long enough.
-    pub breaks_claims: bool,
     /// No client waits for it, so no transaction is aborted for blocking it.
     pub is_background: bool,
     pub kind: JobKind,
@@ -67,8 +65,8 @@ pub(crate) enum JobKind {
 /// What became of a write.
 pub(crate) enum Written {
     Done(Boxed, Token),
-    /// It changes what another has claimed, and shall come again when he has ended.
-    Waits(Write, Ended),
+    /// It was rolled back, and must be submitted again with these locks.
+    Waits(Write, Footprint),
 }
 
 impl Job {
@@ -81,7 +79,6 @@ impl Job {
             stage: stage.clone(),
             apart: false,
             claim: None,
-            breaks_claims: false,
             is_background: matches!(kind, JobKind::Compact(..)),
             kind,
         };
@@ -99,10 +96,10 @@ impl Job {
     }
 
     /// It was undone, to be executed again when somebody else has ended.
-    pub fn comes_again(self, ended: Ended) {
+    pub fn comes_again(self, footprint: Footprint) {
         if let JobKind::Write(work, reply) = self.kind {
             // Nobody may be waiting any more.
-            let _ = reply.send(Ok(Written::Waits(work, ended)));
+            let _ = reply.send(Ok(Written::Waits(work, footprint)));
         }
     }
 

@@ -19,10 +19,11 @@
 mod acknowledged;
 mod alone;
 mod archive;
+mod attempt;
 mod barrier;
 mod batch;
 mod cancel;
-mod changes;
+mod claim;
 mod claims;
 mod compaction;
 mod config;

@@ -11,7 +11,6 @@ use rung_sql::Written;
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
-use crate::changes::Changed;
 use crate::core::{Core, stop_for};
 use crate::desk::Waiting;
 use crate::error::ShardError;
@@ -114,13 +113,12 @@ impl Core {
     /// Something was committed in the file, whose last entry was at `before`: what it has
     /// changed, and the writer has kept, counts for claims from now on. What changed no page
     /// becomes no entry, and changed nothing.
-    pub fn note_changes(&self, store: &PageStore, before: u64, changed: Changed, written: Written) {
-        if store.tip().sequence > before || self.desk().in_flight.deferred().is_some() {
+    pub fn note_changes(&self, store: &PageStore, before: u64, written: Written) {
+        let is_entry = store.tip().sequence > before || self.desk().in_flight.deferred().is_some();
+        if is_entry {
             self.writes.note(before + 1, written);
-            self.claims.commit((before + 1, store.position().sequence), changed);
-        } else {
-            self.claims.drop_open();
         }
+        self.claims.commit(is_entry.then_some(before + 1), store.position().sequence);
     }
 
     /// All that was committed and is no entry yet becomes one.

@@ -11,7 +11,6 @@ use rung_proto::Role;
 use rung_sql::{Executor, SequenceValues};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use crate::changes::ChangeLog;
 use crate::config::Limits;
 use crate::error::ShardError;
 use crate::read::{Held, Holder, evict};
@@ -23,8 +22,6 @@ pub(crate) struct ReadConnection {
     pub executor: Executor,
     ticket: ReaderTicket,
     pub meter: Meter,
-    /// What is changed, on a connection for drafts.
-    pub changes: ChangeLog,
     number: u64,
     /// Whether it was used since the last [`Readers::take_unused`].
     was_used: bool,
@@ -168,18 +165,9 @@ impl Readers {
         let failed =
             |source| PagesError::Sqlite { what: "prepare a connection for reading", source };
         meter.install(&mut reader.connection).map_err(failed)?;
-        let changes = ChangeLog::default();
-        changes.install(&mut reader.connection).map_err(failed)?;
         let executor = Executor::sharing(reader.connection, self.sequences.clone())
             .map_err(|error| PagesError::Broken(error.to_string()))?;
-        Ok(ReadConnection {
-            executor,
-            ticket: reader.ticket,
-            meter,
-            changes,
-            number,
-            was_used: true,
-        })
+        Ok(ReadConnection { executor, ticket: reader.ticket, meter, number, was_used: true })
     }
 
     /// Leave for one more draft, if there are not too many.
@@ -191,7 +179,7 @@ impl Readers {
     pub fn sandbox(&self, reading: &Reading) -> Result<Option<ReadConnection>, ShardError> {
         loop {
             let idle = self.idle_drafts.lock().pop();
-            let sandbox = match idle {
+            let mut sandbox = match idle {
                 Some(sandbox) => sandbox,
                 None => match self.connect_sandbox(reading)? {
                     Some(sandbox) => sandbox,
@@ -201,8 +189,7 @@ impl Readers {
             let connection = sandbox.executor.connection();
             match self.gate.begin_draft(connection, sandbox.ticket, reading) {
                 Ok(true) => {
-                    // Of the one before.
-                    sandbox.changes.take(connection);
+                    sandbox.executor.reset_locks();
                     return Ok(Some(sandbox));
                 }
                 Ok(false) => {

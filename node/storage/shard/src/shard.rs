@@ -14,7 +14,7 @@ use rung_sql::Executor;
 use tokio::sync::{oneshot, watch};
 
 use crate::cancel::Cancel;
-use crate::claims::{HELD, until_ended};
+use crate::claim::Claim;
 use crate::config::{First, ShardConfig};
 use crate::core::Core;
 use crate::draft::Draft;
@@ -25,7 +25,7 @@ use crate::job::{self, Boxed, Job, JobKind, Verdict, Write, Written};
 use crate::machine::Machine;
 use crate::read::{ReadLevel, ReadTransaction, read_once};
 use crate::status::{CopyState, ShardStatus, Stop};
-use crate::steps::{Claim, Steps};
+use crate::steps::Steps;
 use crate::tenancy::{Eviction, Tenant};
 use crate::token::Token;
 use crate::turn::{Length, Turn};
@@ -324,7 +324,7 @@ impl Shard {
         &self,
         until: Instant,
         cancel: &Cancel,
-        claim: Option<Arc<Claim>>,
+        mut claim: Option<Arc<Claim>>,
         mut length: impl FnMut(&mut Executor) -> Length,
         mut work: impl FnMut(&mut Executor) -> Verdict<R> + Send + 'static,
     ) -> Result<(R, Token), ShardError> {
@@ -335,12 +335,10 @@ impl Shard {
         self.check_room()?;
         self.taken(until).await;
         let core = &self.0.core;
-        let patience = Instant::now() + core.config.limits.transaction_idle;
         loop {
             let (reply, answer) = oneshot::channel();
             let (mut job, stage) = Job::new(until, cancel, JobKind::Write(boxed, reply));
             job.claim.clone_from(&claim);
-            job.breaks_claims = Instant::now() >= patience;
             match Writer::take_free(core, |desk| desk.is_settled()) {
                 Some((writer, epoch)) => writer.write_here(job, &mut length, epoch),
                 None => core.submit(job),
@@ -353,13 +351,15 @@ impl Shard {
                     }
                     return Ok((result, token));
                 }
-                Written::Waits(work, ended) => {
-                    until_ended(ended, patience.min(until), cancel).await?;
+                Written::Waits(work, footprint) => {
+                    let claim = claim.get_or_insert_with(|| Claim::new(core, true));
+                    if claim.is_autocommit {
+                        // It holds nothing while it waits, so it is never part of a deadlock.
+                        core.claims.retain(claim.number, &[]);
+                    }
+                    claim.acquire(&footprint, (until, cancel), || ()).await?;
                     boxed = work;
                 }
-            }
-            if Instant::now() >= until {
-                return Err(ShardError::TimedOut(HELD));
             }
         }
     }
@@ -372,9 +372,8 @@ impl Shard {
     ) -> Result<Token, ShardError> {
         let is_short = steps.spent <= self.0.core.config.limits.inline;
         let length = move |_: &mut Executor| if is_short { Length::Short } else { Length::Long };
-        let claim = Some(Arc::clone(steps.claim()));
-        let core = Arc::clone(&self.0.core);
-        let work = move |executor: &mut Executor| match steps.again(executor, &core.changes) {
+        let claim = Some(Arc::clone(&steps.claim));
+        let work = move |executor: &mut Executor| match steps.again(executor) {
             Ok(()) => Verdict::Keep(Ok(())),
             Err(error) => Verdict::Undo(Err(error)),
         };
@@ -415,7 +414,7 @@ impl Shard {
             Some(draft) => Ok(WriteTransaction::draft(self, draft)),
             None => {
                 let handle = self.take_writer(until, cancel).await?;
-                Ok(WriteTransaction::held(self, handle))
+                Ok(WriteTransaction::held(self, handle).with_rehearsals())
             }
         }
     }

@@ -298,6 +298,10 @@ impl Writer {
 
     /// The transaction is over. What is left of it is taken back.
     pub fn end(mut self: Box<Self>, why: ShardError) {
+        // `Lost` also ends a transaction that releases the writer to wait for a lock.
+        if why != ShardError::Lost {
+            self.core.claims.abort_writer(&why);
+        }
         let slot = self.core.desk().transaction.take();
         if let Some(slot) = slot {
             *slot.ended.lock() = Some(why);

@@ -15,7 +15,6 @@ use crate::interactive::Handle;
 use crate::job::{Job, JobKind, Reply};
 use crate::outbox::{Commit, NotCaptured};
 use crate::status::Stop;
-use crate::steps::Claim;
 use crate::transaction::Wanted;
 use crate::write_lock::Held;
 use crate::writer_thread::IDLE_TIMEOUT;
@@ -44,8 +43,6 @@ pub(crate) struct Writer {
     pub core: Arc<Core>,
     connected: Option<Connected>,
     lock: Option<Held>,
-    /// Of those whose drafts are committed with the open transaction.
-    pub claims: Vec<Arc<Claim>>,
 }
 
 enum Next {
@@ -132,7 +129,7 @@ fn next_job(core: &Core, desk: &mut Desk) -> Option<Next> {
 
 impl Writer {
     pub fn new(core: Arc<Core>) -> Box<Self> {
-        Box::new(Self { core, connected: None, lock: None, claims: Vec::new() })
+        Box::new(Self { core, connected: None, lock: None })
     }
 
     /// The writer, if it is free and connected and nobody waits for it, to execute
@@ -220,7 +217,6 @@ impl Writer {
         let failed =
             |source| PagesError::Sqlite { what: "prepare a connection for writing", source };
         self.core.meter.install(&mut writer.connection).map_err(failed)?;
-        self.core.changes.install(&mut writer.connection).map_err(failed)?;
         let executor = Executor::sharing(writer.connection, self.core.sequences.clone())
             .map_err(|error| PagesError::Broken(error.to_string()))?;
         self.connected =
@@ -289,12 +285,10 @@ impl Writer {
                 connection.prepare_cached("COMMIT").and_then(|mut commit| commit.execute([]));
             match committed {
                 Ok(_) => {
-                    let rest = core.changes.take(connection).all();
                     let commit = Commit { ticket: *ticket, epoch, waiting };
                     let before = store.tip().sequence;
                     let done = core.committed(&mut store, commit);
-                    core.note_changes(&store, before, rest, written);
-                    self.claims.clear();
+                    core.note_changes(&store, before, written);
                     Ok(done)
                 }
                 Err(error) => Err((error, waiting)),
@@ -317,21 +311,18 @@ impl Writer {
     /// Begins a transaction, in which nothing is changed yet.
     pub fn begin(&mut self) -> rusqlite::Result<()> {
         let core = Arc::clone(&self.core);
-        self.claims.clear();
         core.claims.drop_open();
         let executor = &mut self.connected().executor;
         executor.set_omits_clauses(core.format.load(Ordering::Relaxed) < CLAUSES_FORMAT);
         executor.set_omits_collations(core.format.load(Ordering::Relaxed) < COLLATIONS_FORMAT);
         executor.set_hides_columns(core.hides_columns.load(Ordering::Relaxed));
         executor.note_writes(core.writes.is_read());
-        let connection = executor.connection();
-        core.changes.take(connection);
-        connection.prepare_cached("BEGIN IMMEDIATE")?.execute([]).map(drop)
+        executor.reset_locks();
+        executor.connection().prepare_cached("BEGIN IMMEDIATE")?.execute([]).map(drop)
     }
 
     /// Rolls back what is open, if anything is.
     pub fn roll_back(&mut self) {
-        self.claims.clear();
         self.core.claims.drop_open();
         let connection = self.connected().executor.connection();
         if connection.is_autocommit() {

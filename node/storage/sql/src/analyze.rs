@@ -11,6 +11,7 @@ mod expression;
 mod from;
 mod insert;
 mod like;
+mod locking;
 mod names;
 mod operators;
 mod ordering;
@@ -82,6 +83,8 @@ pub(crate) struct Analyzer<'a> {
     /// Collected only for [`query_references`].
     references: Option<QueryReferences>,
     snapshots: snapshot::Snapshots,
+    /// The locking clauses for the next `SELECT`. `None` in a view, whose text is stored.
+    row_locks: Option<Vec<sqlparser::ast::LockClause>>,
 }
 
 /// The user relations that a query reads, and the columns that it returns.
@@ -154,6 +157,7 @@ pub(crate) fn translate_query(
     context: &Context,
 ) -> Result<TranslatedQuery, SqlError> {
     let mut analyzer = Analyzer::new(catalog, context, &[]);
+    analyzer.row_locks = None;
     let text = analyzer.query(query, None)?;
     analyzer.check_parameters()?;
     Ok(TranslatedQuery {
@@ -211,6 +215,7 @@ impl<'a> Analyzer<'a> {
             tells_updates: false,
             assigned_values: Vec::new(),
             references: None,
+            row_locks: Some(Vec::new()),
             snapshots: snapshot::Snapshots::default(),
         }
     }

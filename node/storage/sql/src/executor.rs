@@ -38,6 +38,7 @@ use crate::analyze::{Plan, Tag};
 use crate::context::{Context, SharedContext};
 use crate::mirror::{Interruption, Tracker};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
+use crate::row_locks::LockLog;
 use crate::sharding::coordination::WriteState;
 use crate::sharding::{self, Given, Route, SLOTS, Share, route};
 use crate::statement::{Body, CopyDirection, Kind, SessionCommand, Statement};
@@ -72,6 +73,7 @@ pub struct Executor {
     pub(crate) known_share: Option<Arc<Share>>,
     pub(crate) write_state: WriteState,
     pub(crate) tracker: Option<Arc<Tracker>>,
+    pub(crate) locks: LockLog,
     written: Written,
     /// Where rows are written before they are given to the sink.
     buffer: Vec<u8>,
@@ -99,6 +101,7 @@ impl Executor {
             .map_err(|error| errors::plain(&error))?;
         let write_state =
             WriteState::register(&connection).map_err(|error| errors::plain(&error))?;
+        let locks = LockLog::register(&connection).map_err(|error| errors::plain(&error))?;
         Ok(Self {
             connection,
             system,
@@ -112,6 +115,7 @@ impl Executor {
             known_share: None,
             write_state,
             tracker: None,
+            locks,
             written: Written::default(),
             buffer: Vec::new(),
         })
@@ -197,6 +201,7 @@ impl Executor {
             self.catalog = Arc::new(catalog_store::load_catalog(&self.connection)?);
             self.is_catalog_provisional = is_changed && !self.connection.is_autocommit();
             self.system.set_catalog(self.catalog.clone());
+            self.locks.set_catalog(&self.catalog);
         }
         self.catalog_state.looked_at(&self.connection);
         Ok(self.catalog.clone())
@@ -328,7 +333,13 @@ impl Executor {
                 let command = command.clone();
                 self.shard_command(&command, parameters, context, rows)
             }
-            (Kind::Schema | Kind::Vacuum, _) => self.change_schema_on_shard(statement, context),
+            (Kind::Schema | Kind::Vacuum, _) => {
+                statement.truncated_tables().for_each(|it| self.locks.lock_table(&it, false));
+                self.locks.set_paused(&self.connection, true);
+                let complete = self.change_schema_on_shard(statement, context);
+                self.locks.set_paused(&self.connection, false);
+                complete
+            }
             (Kind::Read | Kind::Write, Body::Statement(_)) => {
                 let (plan, values) = self.bound(statement, parameter_types, parameters, context)?;
                 self.context.set(context);
@@ -337,15 +348,17 @@ impl Executor {
                 }
                 let mut run =
                     |it: &mut Self, plan: &Plan| it.run(plan, &values, formats, context, rows);
-                let mut complete = match plan.target.is_some() {
+                let result = match plan.target.is_some() {
                     true => {
                         self.checking_keys(&plan, &values, context, |it| match it.catalog.shard {
                             Some(_) => it.write_on_shard(statement, &plan, context, &mut run),
                             None => run(it, &plan),
-                        })?
+                        })
                     }
-                    false => run(self, &plan)?,
+                    false => run(self, &plan),
                 };
+                self.locks.probe(&self.connection, (statement, &plan, &values), &result);
+                let mut complete = result?;
                 if context.tells_tables {
                     complete.tables = self.tables_of(&plan);
                 }
@@ -362,7 +375,11 @@ impl Executor {
                 SessionCommand::SetConstraints { names, deferred } => {
                     self.set_constraints(names, *deferred, context)
                 }
-                SessionCommand::LockTable { tables, .. } => self.lock_tables(tables),
+                SessionCommand::LockTable { tables, is_access_share, nowait } => {
+                    let locked = tables.iter().filter(|_| !is_access_share && !context.is_internal);
+                    locked.for_each(|table| self.locks.lock_table(table, *nowait));
+                    self.lock_tables(tables)
+                }
                 _ => Err(for_the_session()),
             },
             _ => Err(for_the_session()),
@@ -396,7 +413,7 @@ impl Executor {
         self.explained(error, &plan, &[])
     }
 
-    /// Whoever writes keeps all others from it, so there is nothing to do but to write.
+    /// Checks that the tables exist.
     fn lock_tables(&mut self, tables: &[String]) -> Result<Complete, SqlError> {
         let catalog = self.catalog()?;
         match tables.iter().find(|table| catalog.relation(table).is_none()) {

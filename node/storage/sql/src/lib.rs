@@ -25,6 +25,7 @@ mod parse;
 mod pg_type;
 mod print;
 mod result;
+mod row_locks;
 mod schema;
 mod script;
 pub mod settings;
@@ -49,11 +50,12 @@ pub use executor::{CopyIn, CopyRow, CopySplit, Executor, Written};
 pub use parse::parse;
 pub use pg_type::PgType;
 pub use result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
+pub use row_locks::{Footprint, Lock};
 pub use rung_sql_common::{SqlError, SqlState};
 pub use script::ScriptError;
 pub use statement::{
     AdvisoryUse, Control, CopyCommand, CopyDirection, CopyFormat, CopyHeader, CopySource, Discard,
-    FetchDirection, Isolation, Kind, Scope, SessionCommand, Statement, TransactionModes,
+    FetchDirection, Isolation, Kind, SessionCommand, Statement, TransactionModes,
 };
 pub use system::SequenceValues;
 pub use tape::Tape;

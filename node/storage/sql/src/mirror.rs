@@ -12,8 +12,9 @@ use std::sync::Arc;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Row, params_from_iter};
 
+pub(crate) use tracker::KeyValue;
 pub use tracker::{ChangedRows, Interruption, Tracker};
-use tracker::{KeyValue, Keys, Table};
+use tracker::{Keys, Table};
 
 use crate::executor::write_copy_text;
 use crate::schema::names::quote;

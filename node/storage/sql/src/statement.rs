@@ -39,8 +39,8 @@ pub(crate) struct Form {
     pub shape: Option<Shape>,
     /// See [`Statement::number`].
     pub number: OnceLock<u64>,
-    /// See [`Statement::scope`].
-    pub scope: OnceLock<Scope>,
+    /// See [`Statement::is_wide`].
+    pub is_wide: OnceLock<bool>,
 }
 
 impl Form {
@@ -51,7 +51,7 @@ impl Form {
             extras: Extras::default(),
             shape: None,
             number: OnceLock::new(),
-            scope: OnceLock::new(),
+            is_wide: OnceLock::new(),
         }
     }
 }
@@ -411,21 +411,6 @@ impl Statement {
         *self.0.form.number.get_or_init(|| of(self.text()))
     }
 
-    /// Whether what it answers seldom depends on what others write at the same time, so
-    /// that it may be executed on a snapshot first and once more when its transaction
-    /// ends: it locks nothing, and of the rows that it changes it tells no more than their
-    /// number, but of those that it inserts.
-    pub fn may_be_drafted(&self) -> bool {
-        let Body::Statement(statement) = self.body() else { return false };
-        match &**statement {
-            ast::Statement::Query(query) => query.locks.is_empty(),
-            ast::Statement::Insert(insert) => insert.returning.is_none() || insert.on.is_none(),
-            ast::Statement::Update(update) => update.returning.is_none(),
-            ast::Statement::Delete(delete) => delete.returning.is_none(),
-            _ => false,
-        }
-    }
-
     /// Whether it is a query, `INSERT`, `UPDATE` or `DELETE`.
     pub fn is_dml(&self) -> bool {
         use ast::Statement::{Delete, Insert, Query, Update};
@@ -433,12 +418,28 @@ impl Statement {
         matches!(**statement, Query(_) | Insert(_) | Update(_) | Delete(_))
     }
 
-    /// What its effect depends on, if it writes.
-    pub fn scope(&self) -> Scope {
-        *self.0.form.scope.get_or_init(|| match self.body() {
-            Body::Statement(statement) => scope_of(statement),
-            _ => Scope::Wide,
+    /// Whether a write depends on rows that it does not lock, through a subquery or a join.
+    pub fn is_wide(&self) -> bool {
+        *self.0.form.is_wide.get_or_init(|| match self.body() {
+            Body::Statement(statement) => is_wide(statement),
+            _ => true,
         })
+    }
+
+    /// Whether it is an `INSERT` with `ON CONFLICT DO UPDATE`.
+    pub(crate) fn is_upsert(&self) -> bool {
+        let Body::Statement(statement) = self.body() else { return false };
+        let ast::Statement::Insert(insert) = &**statement else { return false };
+        matches!(&insert.on, Some(ast::OnInsert::OnConflict(it)) if it.action != ast::OnConflictAction::DoNothing)
+    }
+
+    /// The tables that it names, if it is `TRUNCATE`.
+    pub(crate) fn truncated_tables(&self) -> impl Iterator<Item = String> {
+        let tables = match self.body() {
+            Body::Statement(it) if let ast::Statement::Truncate(it) = &**it => &it.table_names[..],
+            _ => &[],
+        };
+        tables.iter().filter_map(|it| it.name.0.last()?.as_ident()).map(crate::schema::names::ident)
     }
 
     /// Whether it leaves another schema behind, and not only other statistics or files.
@@ -475,107 +476,35 @@ impl Statement {
     }
 }
 
-/// What the effect of INSERT, UPDATE or DELETE depends on, besides its parameters.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scope {
-    /// On the rows that it writes, each by itself, which it finds by one of their columns.
-    Keyed,
-    /// The same, but which of them it writes depends on what else is in them.
-    Conditional,
-    /// On other rows too, or on what is not plain.
-    Wide,
-}
-
-fn scope_of(statement: &ast::Statement) -> Scope {
-    let is_keyed = match statement {
-        ast::Statement::Insert(insert) => !matches!(
-            &insert.on,
-            Some(ast::OnInsert::OnConflict(ast::OnConflict {
-                action: ast::OnConflictAction::DoNothing,
-                ..
-            }))
-        ),
-        ast::Statement::Update(update) => is_one_key(update.selection.as_ref()),
-        ast::Statement::Delete(delete) => is_one_key(delete.selection.as_ref()),
-        // With what it may have taken from a sequence.
-        ast::Statement::Query(_) if tables(statement) == 0 => return Scope::Keyed,
-        _ => return Scope::Wide,
-    };
-    match (tables(statement) == 1, is_keyed) {
-        (false, _) => Scope::Wide,
-        (true, false) => Scope::Conditional,
-        (true, true) => Scope::Keyed,
-    }
-}
-
-/// Whether a condition compares one column with constants.
-fn is_one_key(condition: Option<&ast::Expr>) -> bool {
-    match condition {
-        Some(ast::Expr::BinaryOp { left, op: ast::BinaryOperator::Eq, right }) => {
-            is_column(left) && is_constant(right)
-        }
-        Some(ast::Expr::Nested(inner)) => is_one_key(Some(inner)),
-        Some(ast::Expr::InList { expr, list, negated: false }) => {
-            is_column(expr) && list.iter().all(is_constant)
-        }
-        _ => false,
-    }
-}
-
-fn is_column(expression: &ast::Expr) -> bool {
-    matches!(expression, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_))
-}
-
-fn is_constant(expression: &ast::Expr) -> bool {
-    match expression {
-        ast::Expr::Value(_) => true,
-        ast::Expr::Cast { expr, .. }
-        | ast::Expr::UnaryOp { expr, .. }
-        | ast::Expr::Nested(expr) => is_constant(expr),
-        _ => false,
-    }
-}
-
-/// How often a table is named, up to twice.
-fn tables(statement: &ast::Statement) -> usize {
+fn is_wide(statement: &ast::Statement) -> bool {
     let mut tables = 0;
     walk::relations(statement, |_| tables += 1);
-    tables.min(2)
+    match statement {
+        ast::Statement::Query(query) if query.locks.is_empty() => tables > 0,
+        _ => tables > 1,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Scope;
-
     #[test]
-    fn what_a_write_depends_on_is_seen_in_its_form() {
-        for (scope, text) in [
-            (Scope::Keyed, "UPDATE t SET a = a + $1, b = lower(b) WHERE id = $2"),
-            (Scope::Keyed, "UPDATE t AS u SET a = 1 WHERE u.id = (-$1)::int"),
-            (Scope::Keyed, "DELETE FROM t WHERE id IN (1, 2)"),
-            (Scope::Keyed, "INSERT INTO t VALUES (1, now()), (2, nextval('s')) RETURNING id"),
-            (Scope::Keyed, "INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET a = t.a + 1"),
-            (Scope::Conditional, "UPDATE t SET n = n - 1 WHERE id = 7 AND n > 0"),
-            (Scope::Conditional, "UPDATE t SET n = 1 WHERE id = a"),
-            (Scope::Conditional, "DELETE FROM t"),
-            (Scope::Conditional, "INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING"),
-            (Scope::Keyed, "SELECT nextval('s')"),
-            (Scope::Keyed, "UPDATE t SET a = 1 WHERE (id = 7)"),
-            (Scope::Wide, "SELECT setval('s', max(id)) FROM t"),
-            (Scope::Wide, "UPDATE t SET a = (SELECT max(a) FROM u) WHERE id = 1"),
-            (Scope::Wide, "UPDATE t SET a = u.a FROM u WHERE u.id = t.id"),
-            (Scope::Wide, "UPDATE t SET a = 1 WHERE id = (SELECT min(id) FROM t)"),
-            (Scope::Wide, "DELETE FROM t USING u WHERE t.id = u.id"),
-            (Scope::Wide, "DELETE FROM t WHERE EXISTS (SELECT FROM u)"),
-            (Scope::Wide, "INSERT INTO t SELECT max(a) + 1 FROM t"),
-            (Scope::Wide, "INSERT INTO t VALUES ((SELECT count(*) FROM u))"),
-            (
-                Scope::Wide,
-                "INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET a = (SELECT a FROM u)",
-            ),
-            (Scope::Wide, "WITH n AS (SELECT a FROM u) INSERT INTO t SELECT a FROM n"),
+    fn a_write_that_reads_other_rows_is_wide() {
+        for (is_wide, text) in [
+            (false, "UPDATE t SET a = a + $1, b = lower(b) WHERE id = $2 AND n > 0"),
+            (false, "DELETE FROM t"),
+            (false, "INSERT INTO t VALUES (1, now()), (2, nextval('s')) RETURNING id"),
+            (false, "INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET a = t.a + 1"),
+            (false, "SELECT nextval('s')"),
+            (false, "SELECT a FROM t WHERE id = 1 FOR NO KEY UPDATE OF t"),
+            (true, "SELECT setval('s', max(id)) FROM t"),
+            (true, "UPDATE t SET a = (SELECT max(a) FROM u) WHERE id = 1"),
+            (true, "UPDATE t SET a = u.a FROM u WHERE u.id = t.id"),
+            (true, "DELETE FROM t USING u WHERE t.id = u.id"),
+            (true, "INSERT INTO t SELECT max(a) + 1 FROM t"),
+            (true, "INSERT INTO t VALUES (1) ON CONFLICT (id) DO UPDATE SET a = (SELECT a FROM u)"),
+            (true, "WITH n AS (SELECT a FROM u) INSERT INTO t SELECT a FROM n"),
         ] {
-            assert_eq!(crate::parse(text).unwrap()[0].scope(), scope, "{text}");
+            assert_eq!(crate::parse(text).unwrap()[0].is_wide(), is_wide, "{text}");
         }
     }
 }

@@ -9,6 +9,9 @@ use rusqlite::types::Value;
 
 use crate::{SqlError, SqlState};
 
+/// A tape retains no more values.
+const MAX_VALUES: usize = 65_536;
+
 /// What was given, in the order in which it was asked for.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Tape {
@@ -21,6 +24,11 @@ impl Tape {
     /// Whether something was asked for that cannot be executed twice: it failed.
     pub fn is_refused(&self) -> bool {
         self.refused
+    }
+
+    /// Whether values may be missing, so that it cannot be played.
+    pub fn is_full(&self) -> bool {
+        self.values.len() >= MAX_VALUES
     }
 
     /// Whether the statement used no random or sequence value.
@@ -72,7 +80,9 @@ impl Recorder {
 
     /// Keeps what was given, if it is recorded.
     pub fn keep(&self, value: &Value) {
-        if let Mode::Records(tape) = &mut *self.0.lock() {
+        if let Mode::Records(tape) = &mut *self.0.lock()
+            && !tape.is_full()
+        {
             tape.values.push_back(value.clone());
         }
     }

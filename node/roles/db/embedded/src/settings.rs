@@ -332,7 +332,7 @@ fn boolean(value: &str) -> Option<bool> {
 }
 
 /// A length of time, in milliseconds where it has no unit.
-fn milliseconds(text: &str) -> Option<u64> {
+pub(crate) fn milliseconds(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let number: f64 = digits.trim().parse().ok()?;

@@ -1,23 +1,10 @@
-//! Transactions of several clients at once, none of which waits for another.
+//! Transactions of several clients at once, which run on snapshots.
 
 use crate::client::Client;
 use crate::cluster::Cluster;
 
 const ACCOUNTS: &str = "CREATE TABLE accounts (id int PRIMARY KEY, balance int NOT NULL);
     INSERT INTO accounts VALUES (1, 100), (2, 200)";
-
-#[test]
-fn two_transactions_write_the_same_row_and_both_are_committed() {
-    let cluster = Cluster::unhurried();
-    let (mut one, mut other) = (cluster.client(), cluster.client());
-    one.run(ACCOUNTS);
-    one.run("BEGIN; UPDATE accounts SET balance = balance + 1 WHERE id = 1");
-    other.run("BEGIN; UPDATE accounts SET balance = balance + 10 WHERE id = 1");
-    assert_eq!(one.value("SELECT balance FROM accounts WHERE id = 2"), "200");
-    other.run("COMMIT");
-    one.run("COMMIT");
-    assert_eq!(one.value("SELECT balance FROM accounts WHERE id = 1"), "111");
-}
 
 #[test]
 fn what_others_change_need_not_be_so_at_the_end_of_a_transaction() {
@@ -51,14 +38,9 @@ fn who_would_change_what_a_transaction_has_changed_and_read_waits_for_its_end() 
     assert_eq!(other.query(add).unwrap_err(), "57014");
     other.run("SET statement_timeout = '30s'");
     other.run("UPDATE accounts SET balance = 0 WHERE id = 2");
-    // As in PostgreSQL, but that it is the read that waits and not the change.
+    one.run("COMMIT");
     other.run("BEGIN");
     other.run(add);
-    other.run("SET statement_timeout = '300ms'");
-    assert_eq!(other.query(read).unwrap_err(), "57014");
-    other.run("ROLLBACK; SET statement_timeout = 0; BEGIN");
-    other.run(add);
-    one.run("COMMIT");
     assert_eq!(other.value(read), "102");
     other.run("COMMIT");
     assert_eq!(one.value(read), "102");
@@ -158,19 +140,6 @@ fn values_of_sequences_are_given_once_and_are_what_was_told() {
     assert_eq!(kept, of_others, "no two transactions took the same");
     let next = clients[1].value("INSERT INTO t (who) VALUES (9) RETURNING id");
     assert_eq!(next, "7");
-}
-
-#[test]
-fn a_key_that_two_insert_is_told_to_the_second_when_it_is_committed() {
-    let cluster = Cluster::unhurried();
-    let (mut one, mut other) = (cluster.client(), cluster.client());
-    one.run("CREATE TABLE t (email text UNIQUE)");
-    one.run("BEGIN; INSERT INTO t VALUES ('a@example.org')");
-    other.run("BEGIN; INSERT INTO t VALUES ('a@example.org')");
-    one.run("COMMIT");
-    assert_eq!(other.query("COMMIT").unwrap_err(), "23505");
-    other.run("ROLLBACK");
-    assert_eq!(other.value("SELECT count(*) FROM t"), "1");
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod pooling;
 mod postgres;
 mod postgres_oracle;
 mod random;
+mod row_locks;
 mod session;
 mod shard_constraints;
 mod shard_copy;

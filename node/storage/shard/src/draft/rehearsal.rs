@@ -8,43 +8,30 @@ use std::time::Instant;
 
 use rung_sql::{Executor, SqlError, Tape};
 
-use super::{Done, Draft, Snapshot, Trial, Tried};
-use crate::batch::sqlite_error;
+use super::{Part, Snapshot, Trial, Tried, execute, with_sandbox};
 use crate::cancel::Cancel;
 use crate::core::Core;
-use crate::error::ShardError;
-use crate::steps::Steps;
-use crate::turn::{Length, Turn};
-
-type OutcomeOf<R> = fn(&R) -> Result<u64, Box<SqlError>>;
+use crate::steps::{Done, Steps};
+use crate::turn::Turn;
 
 /// A statement that has run on the settled state, after the transaction's earlier statements.
 pub(crate) struct Rehearsal<R> {
-    draft: Draft,
-    trial: Trial<R>,
-    outcome: OutcomeOf<R>,
-    result: R,
-    done: Done,
+    part: Part,
+    outcome: fn(&R) -> Result<u64, Box<SqlError>>,
+    expected: u64,
+    tape: Tape,
 }
 
-/// What the writer made of a rehearsed statement.
-pub(crate) enum Performed<R> {
-    /// The same outcome. The steps now include the statement.
-    Same(R, Steps),
-    /// Another outcome, which depends on commits that may not be settled.
-    Different(R),
-}
-
-impl<R: 'static> Rehearsal<R> {
+impl<R> Rehearsal<R> {
     /// `None` if the wait is short, or the statement is slow or fails on the settled state.
     pub fn new(
         core: &Arc<Core>,
-        mut steps: Steps,
-        trial: Trial<R>,
+        steps: &mut Steps,
+        trial: &Trial<R>,
         (until, cancel): (Instant, &Cancel),
         work: &mut impl FnMut(&mut Executor, &Turn) -> R,
     ) -> Option<Self> {
-        let Trial::Kept { outcome, .. } = trial else { return None };
+        let Trial::Kept { outcome, part, .. } = *trial else { return None };
         let limits = &core.config.limits;
         let is_long_wait = {
             let desk = core.desk();
@@ -53,60 +40,48 @@ impl<R: 'static> Rehearsal<R> {
         if !is_long_wait || steps.spent > limits.inline {
             return None;
         }
-        let begun = Snapshot::begin(core)?;
-        if begun.0.replay(&mut steps, until, cancel) != Ok(true) {
+        let (snapshot, ..) = Snapshot::begin(core)?;
+        if snapshot.replay(steps, until, cancel) != Ok(true) {
             return None;
         }
-        let mut draft = Draft::on(begun, steps);
-        let tried = draft.run(until, cancel, &mut |_| Length::Interruptible, work);
-        // A checkpoint would wait for the snapshot.
-        draft.snapshot.end();
-        let Ok(Tried::Done(result, done)) = tried else { return None };
-        outcome(&result).is_ok().then_some(Self { draft, trial, outcome, result, done })
+        let run = |sandbox: &mut _| execute(sandbox, Some(limits.inline), until, cancel, work);
+        let Ok(Tried::Done(result, done)) = with_sandbox(&snapshot.holder, run) else {
+            return None;
+        };
+        Some(Self { part, outcome, expected: outcome(&result).ok()?, tape: done.tape })
     }
 
-    /// Runs the statement on the writer. Only this execution takes effect.
+    /// Runs the statement on the writer, with the rehearsal's random and sequence values. Only this
+    /// execution takes effect. Also returns whether it has the same outcome.
     ///
     /// # Errors
     /// SQLite failed to manage a savepoint.
     pub fn perform(
         self,
         executor: &mut Executor,
-        mut work: impl FnMut(&mut Executor, &Turn) -> R + Send + 'static,
-    ) -> Result<Performed<R>, ShardError> {
-        let Self { mut draft, trial, outcome, result, done } = self;
-        let is_same = |other: &R| outcome(other) == outcome(&result);
-        let run = |executor: &mut Executor| work(executor, &Turn::new(true));
-        let actual = with_tape(executor, &done.tape, is_same, run);
-        let actual = actual.map_err(|error| sqlite_error(&error))?;
-        if let Some(different) = actual {
-            return Ok(Performed::Different(different));
+        mut work: impl FnMut(&mut Executor) -> R,
+    ) -> rusqlite::Result<(R, Done, bool)> {
+        let Self { part, outcome, expected, tape } = self;
+        let has_values = !tape.is_empty();
+        if has_values {
+            executor.connection().execute_batch("SAVEPOINT rung_rehearsal")?;
+            let (result, done) =
+                Done::of(executor, Some(part), |it| (it.playing(&tape, &mut work), tape));
+            if executor.connection().is_autocommit() {
+                // SQLite has rolled the transaction back.
+                return Ok((result, done, false));
+            }
+            if outcome(&result) == Ok(expected) {
+                executor.connection().execute_batch("RELEASE rung_rehearsal")?;
+                return Ok((result, done, true));
+            }
+            // On another path, the statement may have used a recorded value for another purpose.
+            executor
+                .connection()
+                .execute_batch("ROLLBACK TO rung_rehearsal; RELEASE rung_rehearsal")?;
         }
-        draft.note(trial, false, (&result, done), work);
-        Ok(Performed::Same(result, draft.steps))
+        let (result, done) = Done::of(executor, Some(part), |it| it.recording(work));
+        let is_same = !has_values && outcome(&result) == Ok(expected);
+        Ok((result, done, is_same))
     }
-}
-
-/// Runs with the rehearsal's random and sequence values. Returns the result if it differs.
-fn with_tape<R>(
-    executor: &mut Executor,
-    tape: &Tape,
-    is_same: impl Fn(&R) -> bool,
-    mut run: impl FnMut(&mut Executor) -> R,
-) -> rusqlite::Result<Option<R>> {
-    if tape.is_empty() {
-        return Ok(Some(run(executor)).filter(|result| !is_same(result)));
-    }
-    executor.connection().execute_batch("SAVEPOINT rung_rehearsal")?;
-    let result = executor.playing(tape, &mut run);
-    if executor.connection().is_autocommit() {
-        // SQLite has rolled the transaction back.
-        return Ok(Some(result));
-    }
-    if is_same(&result) {
-        return executor.connection().execute_batch("RELEASE rung_rehearsal").map(|()| None);
-    }
-    // On another path, the statement may have used a recorded value for another purpose.
-    executor.connection().execute_batch("ROLLBACK TO rung_rehearsal; RELEASE rung_rehearsal")?;
-    Ok(Some(run(executor)))
 }

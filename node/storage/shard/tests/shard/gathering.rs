@@ -67,8 +67,8 @@ async fn nobody_waits_for_who_waits_for_him() {
     let (mut first, mut second) = (begin(&shard).await, begin(&shard).await);
     assert_eq!(run(&mut first, CHANGE_FIRST).await, Ok(1));
     assert_eq!(run(&mut first, FIRST).await, Ok(11));
-    assert_eq!(run(&mut second, CHANGE_FIRST).await, Ok(1));
     let mut second = tokio::spawn(async move {
+        assert_eq!(run(&mut second, CHANGE_FIRST).await, Ok(1));
         assert_eq!(run(&mut second, FIRST).await, Ok(12));
         second.commit(PATIENCE).await
     });
@@ -98,7 +98,7 @@ async fn a_commit_that_changed_no_page_waits_for_nobody_and_nobody_for_it() {
     let (cluster, _, shard) = with_config(1, waits_long).await;
     let (mut first, mut second) = (begin(&shard).await, begin(&shard).await);
     assert_eq!(run(&mut second, CHANGE_FIRST).await, Ok(1));
-    assert_eq!(run(&mut first, "UPDATE t SET x = x WHERE id = 1").await, Ok(1));
+    assert_eq!(run(&mut first, "UPDATE t SET x = x WHERE id = 2").await, Ok(1));
     first.commit(PATIENCE).await.unwrap();
     assert_eq!(run(&mut second, FIRST).await, Ok(11));
     second.commit(PATIENCE).await.unwrap();

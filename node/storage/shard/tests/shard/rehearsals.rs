@@ -9,7 +9,7 @@ use crate::support::{Cluster, PATIENCE, read, write_until};
 
 const SEARCH: (Part, Length) = (Part::RowWrite, Length::Long);
 const BY_KEY: (Part, Length) = (Part::RowWrite, Length::Short);
-const LOCKING: (Part, Length) = (Part::Locking, Length::Short);
+const LOCKING: (Part, Length) = (Part::WideWrite, Length::Short);
 const SHORT: Duration = Duration::from_millis(50);
 
 /// Rows (1, 10) and (2, 20) are settled. Row (3, 20) is not, until the follower is released.

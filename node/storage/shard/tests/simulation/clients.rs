@@ -383,9 +383,7 @@ impl Client {
                 count(executor.connection(), register).map_err(sql)
             };
             let outcome = |counted: &Result<(), Box<SqlError>>| counted.clone().map(|()| 0);
-            let claims = self.rng.random_bool(0.5);
-            let part = if claims { Part::ConditionalWrite } else { Part::RowWrite };
-            let trial = Trial::Kept { key, outcome, part };
+            let trial = Trial::Kept { key, outcome, part: Part::RowWrite };
             let done = transaction.try_short(deadline, &cancel, trial, self.length(), counts);
             done.await?.map_err(failed)?;
             sleep(Duration::from_micros(self.rng.random_range(0..3_000))).await;

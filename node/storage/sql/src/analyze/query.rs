@@ -112,6 +112,7 @@ impl Analyzer<'_> {
         }
         let with = self.with_clause(query, parent)?;
         let order_by = order_items(query.order_by.as_ref())?;
+        self.row_locks.iter_mut().for_each(|locks| locks.extend_from_slice(&query.locks));
         let body = self.body(&query.body, order_by, parent)?;
         let mut types = Vec::with_capacity(body.columns().len());
         for (index, output) in body.columns().iter().enumerate() {
@@ -465,6 +466,7 @@ pub(super) fn set_operator(
 /// Whether a query is only another one in parentheses.
 fn adds_nothing(query: &Query) -> bool {
     query.with.is_none()
+        && query.locks.is_empty()
         && query.order_by.is_none()
         && query.limit_clause.is_none()
         && query.fetch.is_none()
@@ -487,10 +489,7 @@ fn check_plain(query: &Query) -> Result<(), SqlError> {
     }
     let skips = |lock: &LockClause| matches!(lock.nonblock, Some(NonBlock::SkipLocked));
     if query.locks.iter().any(skips) {
-        return Err(SqlError::absent(
-            "SKIP LOCKED",
-            "A write transaction locks the whole database; use the queue for jobs.",
-        ));
+        return Err(SqlError::absent("SKIP LOCKED", "Use the queue for jobs."));
     }
     Ok(())
 }

@@ -51,6 +51,7 @@ impl Analyzer<'_> {
         parent: Option<&Scope<'_>>,
     ) -> Result<SelectText, SqlError> {
         check_plain(select)?;
+        let locks = self.row_locks.as_mut().map(std::mem::take).unwrap_or_default();
         let mut from = self.relations_of(&select.from, parent)?;
         let functions = self.functions_as_tables(select, &mut from, parent)?;
         let has_functions = !functions.is_empty();
@@ -64,10 +65,12 @@ impl Analyzer<'_> {
         if !from.sql.is_empty() {
             rest.push_str(&format!(" FROM {}", from.sql));
         }
-        if let Some(condition) = &select.selection {
-            let condition = self.condition(condition, "WHERE", scope)?;
-            rest.push_str(&format!(" WHERE {condition}"));
-        }
+        let condition = select.selection.as_ref().map(|it| self.condition(it, "WHERE", scope));
+        let condition = match (condition.transpose()?, self.lock_condition(&locks, &relations)) {
+            (Some(condition), Some(lock)) => Some(format!("({condition}) AND {lock}")),
+            (condition, lock) => condition.or(lock),
+        };
+        rest.extend(condition.as_ref().map(|condition| format!(" WHERE {condition}")));
         let grouping = self.grouping(select, order_by, &relations, scope, &mut rest)?;
         if has_functions {
             check_order_of_steps(select, order_by, grouping.as_ref())?;
@@ -120,7 +123,7 @@ impl Analyzer<'_> {
                 key: self.output_expression(&first.expr, &text.columns, "ORDER BY", scope)?,
                 direction: super::ordering::Direction::of(&first.options)?,
                 clause: format!(" ORDER BY {}", text.order.join(", ")),
-                has_where: select.selection.is_some(),
+                has_where: condition.is_some(),
             }));
         }
         if !order_by.is_empty() && !text.distinct && text.distinct_on.is_empty() {

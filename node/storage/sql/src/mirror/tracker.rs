@@ -1,18 +1,12 @@
 //! Records the keys of the rows that a connection changes.
-//!
-//! It uses SQLite's pre-update hook, because the update hook misses `WITHOUT ROWID` tables,
-//! truncation and old keys. `rusqlite` offers that hook only with libclang as a build prerequisite.
-
-#![allow(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CStr, c_char, c_int, c_void};
-use std::ptr::null_mut;
+use std::ffi::c_int;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, ToSql, ffi};
+use rusqlite::{Connection, ToSql};
 
 use super::MirrorError;
 use crate::schema::names::quote;
@@ -23,37 +17,8 @@ const MAX_KEY_BYTES: usize = 256 << 20;
 /// The memory that a value takes beyond its bytes.
 const VALUE_OVERHEAD: usize = 96;
 
-type Hook = unsafe extern "C" fn(
-    *mut c_void,
-    *mut ffi::sqlite3,
-    c_int,
-    *const c_char,
-    *const c_char,
-    i64,
-    i64,
-);
-type Getter = unsafe extern "C" fn(*mut ffi::sqlite3, c_int, *mut *mut ffi::sqlite3_value) -> c_int;
-
-unsafe extern "C" {
-    fn sqlite3_preupdate_hook(
-        db: *mut ffi::sqlite3,
-        hook: Option<Hook>,
-        data: *mut c_void,
-    ) -> *mut c_void;
-    fn sqlite3_preupdate_old(
-        db: *mut ffi::sqlite3,
-        column: c_int,
-        value: *mut *mut ffi::sqlite3_value,
-    ) -> c_int;
-    fn sqlite3_preupdate_new(
-        db: *mut ffi::sqlite3,
-        column: c_int,
-        value: *mut *mut ffi::sqlite3_value,
-    ) -> c_int;
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum KeyValue {
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) enum KeyValue {
     Null,
     Integer(i64),
     /// The bits of an `f64`.
@@ -191,7 +156,12 @@ impl Tracker {
         Ok(())
     }
 
-    fn record(&self, table: &str, rowid: i64, column: impl Fn(c_int) -> Option<KeyValue>) {
+    pub(crate) fn record(
+        &self,
+        table: &str,
+        rowid: i64,
+        column: impl Fn(c_int) -> Option<KeyValue>,
+    ) {
         let mut changed = self.changed.lock();
         let Ok(rows) = &mut *changed else { return };
         let found = self.tables.get_key_value(table).and_then(|(name, table)| {
@@ -227,20 +197,14 @@ impl Executor {
         }
         let changed = Mutex::new(Ok(ChangedRows::default()));
         let tracker = Arc::new(Tracker { catalog, tables, changed });
-        // A `DELETE` that was compiled without the hook clears a table without calling it.
-        connection.flush_prepared_statement_cache();
-        let data = Arc::as_ptr(&tracker).cast_mut().cast();
-        // SAFETY: the connection is open, and `self.tracker` keeps `data` alive until
-        // `stop_tracking` has removed the hook.
-        unsafe { sqlite3_preupdate_hook(connection.handle(), Some(on_change), data) };
+        self.locks.set_tracker(Some(Arc::clone(&tracker)));
         self.tracker = Some(Arc::clone(&tracker));
         Ok(tracker)
     }
 
     pub fn stop_tracking(&mut self, reason: Interruption) {
         let Some(tracker) = self.tracker.take() else { return };
-        // SAFETY: the connection is open.
-        unsafe { sqlite3_preupdate_hook(self.connection().handle(), None, null_mut()) };
+        self.locks.set_tracker(None);
         tracker.stop(reason);
     }
 
@@ -252,58 +216,5 @@ impl Executor {
             tracker.stop(Interruption::Schema);
         }
         Ok(tracker.changed.lock().as_mut().map(std::mem::take).map_err(|it| *it)?)
-    }
-}
-
-unsafe extern "C" fn on_change(
-    data: *mut c_void,
-    db: *mut ffi::sqlite3,
-    action: c_int,
-    schema: *const c_char,
-    table: *const c_char,
-    old_rowid: i64,
-    new_rowid: i64,
-) {
-    // SAFETY: `data` is the live tracker, and SQLite passes two terminated strings.
-    let (tracker, schema, table) =
-        unsafe { (&*data.cast::<Tracker>(), CStr::from_ptr(schema), CStr::from_ptr(table)) };
-    let table = table.to_string_lossy();
-    if schema != c"main" || table.starts_with("sqlite_") {
-        return;
-    }
-    let versions: [(Getter, _, _); 2] = [
-        (sqlite3_preupdate_old, old_rowid, action != ffi::SQLITE_INSERT),
-        (sqlite3_preupdate_new, new_rowid, action != ffi::SQLITE_DELETE),
-    ];
-    for (getter, rowid, _) in versions.into_iter().filter(|(.., exists)| *exists) {
-        // SAFETY: this is the hook of `db`.
-        tracker.record(&table, rowid, |column| unsafe { read(getter, db, column) });
-    }
-}
-
-/// # Safety
-/// The pre-update hook of `db` must be running on this thread.
-unsafe fn read(getter: Getter, db: *mut ffi::sqlite3, column: c_int) -> Option<KeyValue> {
-    let mut value = null_mut();
-    // SAFETY: SQLite checks the column. The value and its bytes are valid until the hook returns.
-    unsafe {
-        if getter(db, column, &raw mut value) != ffi::SQLITE_OK {
-            return None;
-        }
-        let bytes = || {
-            let start = ffi::sqlite3_value_blob(value).cast::<u8>();
-            match usize::try_from(ffi::sqlite3_value_bytes(value)).ok()? {
-                0 => Some(Vec::new()),
-                _ if start.is_null() => None,
-                length => Some(std::slice::from_raw_parts(start, length).to_vec()),
-            }
-        };
-        Some(match ffi::sqlite3_value_type(value) {
-            ffi::SQLITE_INTEGER => KeyValue::Integer(ffi::sqlite3_value_int64(value)),
-            ffi::SQLITE_FLOAT => KeyValue::Real(ffi::sqlite3_value_double(value).to_bits()),
-            ffi::SQLITE_TEXT => KeyValue::Text(bytes()?),
-            ffi::SQLITE_BLOB => KeyValue::Blob(bytes()?),
-            _ => KeyValue::Null,
-        })
     }
 }

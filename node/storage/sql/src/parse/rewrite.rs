@@ -5,6 +5,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use super::tokens::is_keyword;
+use crate::row_locks::WEAKER_LOCK;
 
 pub(super) fn prepare(tokens: &mut Vec<TokenWithSpan>) {
     table_command(tokens);
@@ -50,8 +51,8 @@ fn qualified_equals_any(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
-/// Who locks a row keeps others from writing, so `FOR NO KEY UPDATE` is `FOR UPDATE`, and
-/// `FOR KEY SHARE` is `FOR SHARE`.
+/// sqlparser lacks `FOR NO KEY UPDATE` and `FOR KEY SHARE`. They become `FOR UPDATE` and
+/// `FOR SHARE`, after a clause `FOR SHARE OF` [`WEAKER_LOCK`].
 fn weaker_locks(tokens: &mut Vec<TokenWithSpan>) {
     for (words, weaker) in [(&["for", "no", "key", "update"][..], 2), (&["for", "key", "share"], 1)]
     {
@@ -59,7 +60,9 @@ fn weaker_locks(tokens: &mut Vec<TokenWithSpan>) {
             tokens.iter().zip(words).all(|(token, word)| is_keyword(&token.token, word))
         };
         while let Some(at) = tokens.windows(words.len()).position(is_lock) {
-            tokens.drain(at + 1..=at + weaker);
+            let span = tokens[at].span;
+            let marker = ["SHARE", "OF", WEAKER_LOCK, "FOR"].map(Token::make_keyword);
+            tokens.splice(at + 1..=at + weaker, marker.map(|token| TokenWithSpan { token, span }));
         }
     }
 }

@@ -79,6 +79,8 @@ impl From<ShardError> for Failure {
                 return Failure::Sql(Box::new(error));
             }
             ShardError::Lost | ShardError::SnapshotTooOld => SqlState::SERIALIZATION_FAILURE,
+            ShardError::Deadlock => SqlState::DEADLOCK_DETECTED,
+            ShardError::LockTimeout => SqlState::LOCK_NOT_AVAILABLE,
             ShardError::Overloaded(_) => SqlState::INSUFFICIENT_RESOURCES,
             ShardError::TimedOut(_) | ShardError::Canceled => SqlState::QUERY_CANCELED,
             ShardError::TransactionTooLong(_) => SqlState::IDLE_IN_TRANSACTION_TIMEOUT,

@@ -11,12 +11,12 @@ use rung_shard::{Length, Part, Trial, Turn, WriteTransaction};
 use rung_sql::advisory::{LockLife, SessionLocks};
 use rung_sql::{Context, CopyIn, Executor, Kind, SqlError, SqlState};
 
-use super::trial::{is_optimistic, may_be_drafted, outcome, trial_of, trial_of_description};
+use super::trial::{is_optimistic, may_run_twice, outcome, trial_of, trial_of_description};
 use super::{Answer, Bounds, Call, Failure, Level, Open, Operation};
 use crate::activity;
 use crate::advisory::HeldLocks;
 use crate::rows::Rows;
-use crate::settings::Freshness;
+use crate::settings::{Freshness, milliseconds};
 use crate::shared::Shared;
 
 /// The transaction that a session has open.
@@ -128,13 +128,15 @@ impl LocalSession {
                 self.run(call, bounds).await
             }
             Operation::Savepoint(number) => {
-                self.control(format!("SAVEPOINT rung_client_{number}"), bounds).await
+                self.control("SAVEPOINT", number, Part::Savepoint(number), bounds).await
             }
             Operation::Release(number) => {
-                self.control(format!("RELEASE rung_client_{number}"), bounds).await
+                self.control("RELEASE", number, Part::Write, bounds).await
             }
             Operation::RollbackTo(number) => {
-                self.control(format!("ROLLBACK TO rung_client_{number}"), bounds).await
+                // Reads in the discarded part must still be validated at the higher levels.
+                let part = if self.is_repeatable { Part::Write } else { Part::RollbackTo(number) };
+                self.control("ROLLBACK TO", number, part, bounds).await
             }
             Operation::Commit => {
                 let committed = self.commit(bounds).await;
@@ -346,7 +348,7 @@ impl LocalSession {
 
     /// Opens what the next statement needs: an optimistic transaction, if it allows one.
     async fn open(&mut self, open: Open, call: &Call, bounds: &Bounds) -> Result<(), Failure> {
-        let drafted = is_optimistic(call) && may_be_drafted(call);
+        let drafted = is_optimistic(call) && may_run_twice(call);
         if !self.has_transaction()
             && matches!(open, Open::Writer { .. })
             && Self::is_primary(&self.shard)
@@ -384,7 +386,7 @@ impl LocalSession {
                 };
                 (self.transaction, self.is_repeatable) = (Transaction::Writer(writer), repeatable);
                 for number in 0..savepoints {
-                    self.control(format!("SAVEPOINT rung_client_{number}"), bounds).await?;
+                    self.control("SAVEPOINT", number, Part::Savepoint(number), bounds).await?;
                 }
                 Ok(())
             }
@@ -466,7 +468,14 @@ impl LocalSession {
         Ok(Answer { complete, ..Answer::empty(&self.spool) })
     }
 
-    async fn control(&mut self, command: String, bounds: &Bounds) -> Result<Answer, Failure> {
+    async fn control(
+        &mut self,
+        verb: &str,
+        number: usize,
+        part: Part,
+        bounds: &Bounds,
+    ) -> Result<Answer, Failure> {
+        let command = format!("{verb} rung_client_{number}");
         let spool = self.spool.clone();
         let work = move |executor: &mut Executor, _: &Turn| {
             let done = executor.connection().execute_batch(&command);
@@ -477,7 +486,7 @@ impl LocalSession {
         let Transaction::Writer(writer) = &mut self.transaction else { return Err(not_open()) };
         let (left, cancel) = (bounds.left(), &bounds.cancel);
         // Nobody else can change what it comes to.
-        let trial = Trial::Kept { key: 0, outcome, part: Part::RowWrite };
+        let trial = Trial::Kept { key: 0, outcome, part };
         let done = writer.try_short(left, cancel, trial, |_| Length::Short, work).await;
         self.kept(done).await
     }
@@ -501,7 +510,7 @@ impl LocalSession {
         match done {
             Ok(executed) => Ok(executed?),
             Err(error) => {
-                if !matches!(error, ShardError::Canceled | ShardError::TimedOut(_)) {
+                if error.ends_transaction() {
                     self.rollback().await;
                 }
                 Err(error.into())
@@ -592,6 +601,10 @@ fn no_copy() -> Failure {
 
 fn execute(executor: &mut Executor, call: &Call, mut rows: Rows) -> Executed {
     rows.is_copy = matches!(call.statement.kind(), Kind::Copy(_));
+    let lock_timeout = call.context.settings.get("lock_timeout").and_then(|it| milliseconds(it));
+    if let Some(timeout @ 1..) = lock_timeout {
+        executor.set_lock_timeout(Duration::from_millis(timeout));
+    }
     let complete = executor.execute(
         &call.statement,
         &call.types,

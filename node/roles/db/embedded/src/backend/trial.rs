@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bytes::Bytes;
 use rung_db_wire::statistics::hash_of_normal_form;
 use rung_shard::{Part, Trial, WriteTransaction};
-use rung_sql::{Description, Kind, Scope, SqlError};
+use rung_sql::{Description, Kind, SqlError};
 
 use super::Call;
 use super::local::Executed;
@@ -13,17 +13,12 @@ use super::local::Executed;
 /// A statement with more bytes of text and parameters is executed only once.
 const MAX_BYTES: usize = 16 << 10;
 
-fn may_run_twice(call: &Call) -> bool {
+/// Whether a statement may run without the write lock.
+pub(super) fn may_run_twice(call: &Call) -> bool {
     let values = call.parameters.values.iter().flatten().map(Bytes::len);
     let kind = call.statement.kind();
     call.statement.text().len() + values.sum::<usize>() <= MAX_BYTES
         && (matches!(kind, Kind::Read) || matches!(kind, Kind::Write) && call.statement.is_dml())
-}
-
-/// Whether a statement may run without the write lock.
-pub(super) fn may_be_drafted(call: &Call) -> bool {
-    may_run_twice(call)
-        && (matches!(call.statement.kind(), Kind::Read) || call.statement.may_be_drafted())
 }
 
 pub(super) fn is_optimistic(call: &Call) -> bool {
@@ -32,19 +27,15 @@ pub(super) fn is_optimistic(call: &Call) -> bool {
 }
 
 pub(super) fn trial_of(call: &Call, is_repeatable: bool) -> Trial<Executed> {
-    let locks = !may_be_drafted(call);
-    if locks && (call.context.is_internal || !may_run_twice(call)) {
+    if !may_run_twice(call) {
         return Trial::Never;
     }
     let part = match call.statement.kind() {
-        _ if locks => Part::Locking,
         Kind::Read if is_repeatable => Part::RepeatableRead,
         Kind::Read => Part::CommittedRead,
-        _ => match call.statement.scope() {
-            Scope::Keyed => Part::RowWrite,
-            Scope::Conditional if !is_repeatable => Part::ConditionalWrite,
-            Scope::Conditional | Scope::Wide => Part::Write,
-        },
+        _ if is_repeatable => Part::Write,
+        _ if call.statement.is_wide() => Part::WideWrite,
+        _ => Part::RowWrite,
     };
     Trial::Kept { key: call.statement.number(hash_of_normal_form), outcome, part }
 }
@@ -60,7 +51,7 @@ pub(super) fn trial_of_description(transaction: &WriteTransaction) -> Trial<Desc
         Ok(hasher.finish())
     }
     match transaction.writer_hold() {
-        Some(_) => Trial::Kept { key: 0, outcome, part: Part::Locking },
+        Some(_) => Trial::Kept { key: 0, outcome, part: Part::CommittedRead },
         None => Trial::Forgotten,
     }
 }

@@ -12,7 +12,7 @@ use crate::schema::names::{ident, quote_if_needed};
 use crate::schema::sqlite_text::split_key;
 use crate::sharding::keys::check_foreign_keys_of;
 use crate::sharding::{Spread, key_of, spread_of};
-use crate::statement::{Body, Scope, Statement};
+use crate::statement::{Body, Statement};
 use crate::{Catalog, ConstraintKind, Context, Executor, Relation, SqlError, walk};
 
 /// A primary key, unique constraint or unique index that does not contain the shard key.
@@ -266,7 +266,7 @@ impl<'a> Written<'a> {
         match self.conflict().map(|conflict| &conflict.action) {
             None => OnConflict::Fail,
             Some(ast::OnConflictAction::DoNothing) => OnConflict::Skip,
-            Some(_) if is_single && self.statement.scope() == Scope::Keyed => OnConflict::UpdateOne,
+            Some(_) if is_single && !self.statement.is_wide() => OnConflict::UpdateOne,
             Some(_) => OnConflict::Update,
         }
     }
