@@ -61,7 +61,8 @@ impl<R> Attempt<R> {
         if self.has_waited {
             done.footprint.drop_probes();
         }
-        let can_wait = self.replay_time.is_some_and(|time| time + done.took <= MAX_REPEATED_WORK);
+        let can_wait = !done.footprint.is_escalated
+            && self.replay_time.is_some_and(|time| time + done.took <= MAX_REPEATED_WORK);
         match claims.take_on_writer(number, &done.footprint.locks, can_wait) {
             true => (Attempted::Done(result, is_recorded.then_some(done)), may_leave),
             false => (Attempted::Blocked(done.footprint), true),

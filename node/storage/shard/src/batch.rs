@@ -167,6 +167,7 @@ impl Writer {
             _ => {}
         }
         let number = job.claim.as_ref().map(|claim| claim.number);
+        let can_wait = can_wait && !footprint.is_escalated;
         let waits = !claims.admit(number, &footprint.locks, kept, can_wait);
         let keeps = kept && !waits;
         let ended = if keeps { Ok(()) } else { self.control(ROLLBACK_TO) };

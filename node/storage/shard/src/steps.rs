@@ -126,7 +126,8 @@ impl Steps {
             let again =
                 |executor: &mut Executor| executor.playing(&step.tape, step.again.get_mut());
             let (outcome, footprint) = executor.tracing_locks(step.part == Part::WideWrite, again);
-            let is_same = outcome == step.outcome && footprint.digest == step.footprint.digest;
+            let is_same = outcome == step.outcome
+                && (step.footprint.is_escalated || footprint.digest == step.footprint.digest);
             if !is_same && !self.core.config.skips_validation() {
                 self.core.counts.conflicts.fetch_add(1, Ordering::Relaxed);
                 self.core.contention().add(step.key, Instant::now());

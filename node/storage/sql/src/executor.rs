@@ -334,7 +334,7 @@ impl Executor {
                 self.shard_command(&command, parameters, context, rows)
             }
             (Kind::Schema | Kind::Vacuum, _) => {
-                statement.truncated_tables().for_each(|it| self.locks.lock_table(&it, false));
+                statement.rewritten_tables().for_each(|it| self.locks.lock_table(&it, false));
                 self.locks.set_paused(&self.connection, true);
                 let complete = self.change_schema_on_shard(statement, context);
                 self.locks.set_paused(&self.connection, false);

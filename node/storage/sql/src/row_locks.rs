@@ -82,6 +82,9 @@ pub struct Footprint {
     pub digest: u64,
     /// It is an `INSERT` that has skipped all its rows.
     pub is_skipped: bool,
+    /// Its transaction has so many locks that it takes whole tables. It then overrides the locks
+    /// of others instead of waiting for unrelated rows, and its digest is incomplete.
+    pub is_escalated: bool,
     /// The maximum wait for the locks: `lock_timeout`, or zero for `NOWAIT`.
     pub timeout: Option<Duration>,
 }

@@ -433,13 +433,16 @@ impl Statement {
         matches!(&insert.on, Some(ast::OnInsert::OnConflict(it)) if it.action != ast::OnConflictAction::DoNothing)
     }
 
-    /// The tables that it names, if it is `TRUNCATE`.
-    pub(crate) fn truncated_tables(&self) -> impl Iterator<Item = String> {
+    /// The tables that `TRUNCATE` or `ALTER TABLE` names. Both change rows without the hook.
+    pub(crate) fn rewritten_tables(&self) -> impl Iterator<Item = String> {
         let tables = match self.body() {
-            Body::Statement(it) if let ast::Statement::Truncate(it) = &**it => &it.table_names[..],
-            _ => &[],
+            Body::Statement(it) if let ast::Statement::Truncate(it) = &**it => {
+                Vec::from_iter(it.table_names.iter().map(|it| &it.name))
+            }
+            Body::Statement(it) if let ast::Statement::AlterTable(it) = &**it => vec![&it.name],
+            _ => Vec::new(),
         };
-        tables.iter().filter_map(|it| it.name.0.last()?.as_ident()).map(crate::schema::names::ident)
+        tables.into_iter().filter_map(|it| it.0.last()?.as_ident()).map(crate::schema::names::ident)
     }
 
     /// Whether it leaves another schema behind, and not only other statistics or files.

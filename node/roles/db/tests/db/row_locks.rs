@@ -20,6 +20,7 @@ const ADD_TO_FIRST: &str = "UPDATE parents SET n = n + 1 WHERE id = 1";
 const ADD_TO_SECOND: &str = "UPDATE parents SET n = n + 1 WHERE id = 2";
 const LOCK_FIRST: &str = "SELECT FROM parents WHERE id = 1 FOR UPDATE";
 const ADD_CHILD: &str = "INSERT INTO children VALUES (5, 1)";
+const TOUCH_CHILD: &str = "UPDATE children SET parent = 3 WHERE id = 1";
 
 fn clients(cluster: &Cluster) -> (Client, Client) {
     let mut one = cluster.client();
@@ -52,7 +53,14 @@ fn statements_wait_for_each_other_as_on_postgresql() {
         (ADD_TO_FIRST, "UPDATE parents SET n = 0 WHERE n = 0", true),
         (ADD_TO_FIRST, "LOCK TABLE parents", true),
         (ADD_TO_FIRST, "TRUNCATE parents CASCADE", true),
+        (LOCK_FIRST, "ALTER TABLE parents ALTER n TYPE bigint USING n * 100", true),
         (ADD_TO_FIRST, ADD_CHILD, false),
+        (TOUCH_CHILD, "SELECT FROM parents WHERE id = 3 FOR UPDATE", false),
+        (
+            &format!("{TOUCH_CHILD}; {TOUCH_CHILD}"),
+            "SELECT FROM parents WHERE id = 3 FOR UPDATE",
+            true,
+        ),
         ("UPDATE parents SET n = 1 WHERE id = 1 RETURNING n", ADD_TO_SECOND, false),
         (LOCK_FIRST, ADD_TO_FIRST, true),
         (LOCK_FIRST, ADD_TO_SECOND, false),
@@ -96,6 +104,18 @@ fn the_second_of_two_duplicates_learns_of_the_first_at_its_statement() {
     let second = std::thread::spawn(move || (other.run(insert), other.run("COMMIT")));
     one.run("COMMIT");
     assert_eq!(second.join().unwrap(), ("INSERT 0 0".to_owned(), "COMMIT".to_owned()));
+}
+
+#[test]
+fn a_bulk_write_neither_waits_for_unrelated_rows_nor_aborts_their_holder() {
+    let cluster = Cluster::unhurried();
+    let (mut one, mut other) = clients(&cluster);
+    other.run("INSERT INTO parents (id) SELECT generate_series(100, 20100)");
+    one.run(&format!("BEGIN; {ADD_TO_FIRST}"));
+    other.run("SET lock_timeout = '20ms'");
+    assert_eq!(other.run("UPDATE parents SET n = 1 WHERE id >= 100"), "UPDATE 20001");
+    assert_eq!(one.run("COMMIT"), "COMMIT");
+    assert_eq!(one.value("SELECT sum(n) FROM parents"), "20002");
 }
 
 #[test]

@@ -37,6 +37,8 @@ pub(super) struct Log {
     /// The rowids that this transaction has assigned. Others cannot see those rows, and a replay
     /// may assign different ones.
     inserted: HashSet<u64>,
+    /// The keys of the rows with foreign keys that this transaction has written.
+    children: HashSet<u64>,
     statement: StatementLog,
 }
 
@@ -117,8 +119,17 @@ impl Log {
             self.lock(id, old, if old == new { modes } else { modes | Lock::REMOVED });
             self.lock(id, new.filter(|_| old != new), Lock::INSERTED | Lock::WRITTEN);
         }
+        // PostgreSQL checks even an unchanged foreign key of a row that this transaction wrote.
+        let mut is_rewritten = false;
+        for (old, new) in changes.iter().filter(|_| !keys.parents.is_empty()) {
+            is_rewritten |= old.is_some_and(|old| self.children.contains(&old));
+            self.children.extend(*new);
+        }
         for (parent, key, is_deferred) in &keys.parents {
             match both(*parent, key) {
+                (old, new) if old == new && is_rewritten && !is_deferred => {
+                    self.lock(*parent, new, Lock::KEY_SHARE);
+                }
                 (old, new) if old == new => {}
                 (_, new) if *is_deferred => self.lock(*parent, new, Lock::DEFERRED),
                 (old, new) => {
@@ -252,8 +263,12 @@ fn evaluate(connection: &Connection, sql: &str, values: &[impl ToSql]) -> Vec<Ve
 impl Executor {
     /// Call this when a transaction begins, also one that is part of a batch.
     pub fn reset_locks(&mut self) {
+        // A schema change has panicked.
+        if self.locks.0.lock().is_paused {
+            self.locks.set_paused(self.connection(), false);
+        }
         let mut log = self.locks.0.lock();
-        (log.count, log.inserted, log.statement) = Default::default();
+        (log.count, log.inserted, log.children, log.statement) = Default::default();
     }
 
     /// Runs `work`, and returns what it has touched. With `hashes_values`, the digest covers the
@@ -272,6 +287,7 @@ impl Executor {
                 log.lock(keys.id, key_of(keys.id, row.iter().map(|value| (0, value.get()))), modes);
             }
         }
+        log.statement.footprint.is_escalated = log.count >= MAX_LOCKS;
         let StatementLog { footprint, table_locks, has_failed, .. } = &mut log.statement;
         footprint.locks.iter_mut().filter(|_| *has_failed).for_each(|it| it.modes |= Lock::PROBE);
         footprint.locks.append(table_locks);
