@@ -18,9 +18,9 @@ from import_source import query
 
 # A provider's schema, and an extension with a table that only a superuser can create.
 PROVIDER = """
-    RESET ROLE; CREATE ROLE provider SUPERUSER LOGIN;
-    CREATE SCHEMA "Auth" AUTHORIZATION provider; CREATE SCHEMA vault;
-    CREATE TABLE "Auth".users (id int UNIQUE); ALTER TABLE "Auth".users OWNER TO provider;
+    RESET ROLE; CREATE ROLE rdsadmin SUPERUSER LOGIN; CREATE ROLE pool SUPERUSER LOGIN;
+    CREATE SCHEMA "Auth" AUTHORIZATION rdsadmin; CREATE SCHEMA vault;
+    CREATE TABLE "Auth".users (id int UNIQUE); ALTER TABLE "Auth".users OWNER TO rdsadmin;
     CREATE UNLOGGED TABLE "Auth".requests ();
     CREATE EXTENSION dblink; CREATE TABLE vault.secrets AS SELECT 1 AS n; ALTER EXTENSION dblink ADD TABLE vault.secrets;
     UPDATE pg_extension SET extconfig = ARRAY['vault.secrets'::regclass::oid], extcondition = '{""}' WHERE extname = 'dblink';
@@ -61,7 +61,9 @@ def hosted(rung, source):
     assert "problem" not in it.run(*start, "--dry-run", codes=(0, 3))
     it.assert_source_is_as_before()
     it.run(*start)
-    with psycopg.connect(source.url(it.name, "provider")) as monitor:
+    with psycopg.connect(source.url(it.name, "pool")):
+        it.refuses(["--finish"], "superusers")
+    with psycopg.connect(source.url(it.name, "rdsadmin")) as monitor:
         monitor.execute("""CREATE TYPE "Auth".level AS ENUM ('low'); ALTER TABLE "Auth".users ADD name text; COMMIT""")
         monitor.execute("INSERT INTO writes (n) VALUES (2)")
         it.refuses(["--finish"], "superusers")
