@@ -63,9 +63,12 @@ impl Admin {
         config.host_path(socket).port(5432).user(SUPERUSER).dbname(database);
         config.application_name(PROBE);
         // The node gets in also when a module has left the machine.
-        // The timeouts of `ctl db set` are meant for the app.
+        // The timeouts of `ctl db set` are meant for the app, and so are an import's settings: a
+        // replica refuses serializable queries.
         config.options(format!(
-            "-c session_preload_libraries= -c statement_timeout=0 -c lock_timeout=0{options}"
+            "-c session_preload_libraries= -c statement_timeout=0 -c lock_timeout=0 \
+             -c default_transaction_isolation=read\\ committed \
+             -c standard_conforming_strings=on{options}"
         ));
         let connected = timeout(PATIENCE, config.connect(NoTls)).await.map_err(|_| hangs())?;
         let (client, connection) = connected.map_err(|error| described(&error))?;

@@ -93,6 +93,12 @@ impl Home {
 
     /// Notes the files that have shrunk while the server was down, for the next check. Blocks.
     pub(crate) fn measure_before_start(&self) -> io::Result<()> {
+        // The previous release rewinds or copies a directory without removing its samples.
+        let modified = |path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        let labels = ["backup_label", "backup_label.old"].map(|it| modified(self.data().join(it)));
+        if labels.into_iter().max().flatten() > modified(self.0.join(SAMPLES)) {
+            super::remove_all(&self.0.join(SAMPLES))?;
+        }
         let samples = [LATEST, PENDING, DURABLE].map(|name| self.load::<Sample>(name));
         remove(&self.0.join(LATEST)).and(remove(&self.0.join(PENDING)))?;
         let Some(newest) = samples.iter().flatten().next() else { return Ok(()) };
@@ -131,6 +137,9 @@ impl Home {
         })
         .await?;
         let (to, mut shrunk) = (server.value(POSITION).await?, previous.shrunk(&sizes));
+        // Unlogged files shrink without a record. A `DROP` removes the marker, so read it before
+        // the catalog.
+        shrunk.retain(|file, _| !self.data().join(format!("base/{database}/{file}_init")).exists());
         // The files that a committed relation still uses, with its name.
         let (mut used, files) =
             (BTreeMap::<u32, _>::new(), Vec::from_iter(shrunk.keys().chain(&known)));
@@ -146,9 +155,7 @@ impl Home {
         let (from, home) = (if may_truncate { redo } else { position }, self.clone());
         let sample = Sample { database, from, to, sizes, at_start: Sizes::new() };
         blocking(move || {
-            let is_logged =
-                |file| !home.data().join(format!("base/{database}/{file}_init")).exists();
-            shrunk.retain(|file, _| used.contains_key(file) && is_logged(*file));
+            shrunk.retain(|file, _| used.contains_key(file));
             home.remove_logged_truncations(database, &mut shrunk, previous.from..to)?;
             used.retain(|file, _| shrunk.contains_key(file) || known.contains(file));
             let truncated = BTreeSet::from_iter(used.keys().copied());
