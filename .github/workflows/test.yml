@@ -16,7 +16,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces, mounts and cgroups.
       options: --privileged --init --shm-size 8g
     steps:

@@ -248,7 +248,7 @@ install_redis_versions() {
 install_compiler() {
     have cc || install_packages gcc
     have python3 || install_packages python3
-    have cargo || die "cargo is not installed; install Rust 1.95 or newer, for example with rustup"
+    have cargo || die "cargo is not installed; install Rust 1.100 or newer, for example with rustup"
     cargo fmt --version >/dev/null 2>&1 || die "rustfmt is missing: rustup component add rustfmt"
     cargo clippy --version >/dev/null 2>&1 || die "clippy is missing: rustup component add clippy"
 }
