@@ -26,11 +26,17 @@ jobs:
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD" && rustup component add rustfmt clippy
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      # The tests' apps run as other users, with their own PATH.
+      - run: cp -a "$(dirname "$(command -v node)")"/../{bin,lib} /usr/local
+        shell: bash
       # It installs the second major version of PostgreSQL.
       - uses: mamba-org/setup-micromamba@v2
       - name: Build the earlier releases
         run: |
-          for commit in 84f727e a995d0c d8a6cfd 80ff9a4 57c453e 836f876 a49e54a; do
+          for commit in 84f727e a995d0c d8a6cfd 80ff9a4 57c453e 836f876 a49e54a 5e5a74f; do
             scripts/ci/build-release.sh "$commit"
           done
           rm -r target/release-builds

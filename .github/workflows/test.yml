@@ -25,6 +25,12 @@ jobs:
           # The number of commits selects the slice of cluster tests.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD" && rustup component add rustfmt clippy
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      # The tests' apps run as other users, with their own PATH.
+      - run: cp -a "$(dirname "$(command -v node)")"/../{bin,lib} /usr/local
+        shell: bash
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

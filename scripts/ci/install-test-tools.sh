@@ -72,6 +72,8 @@ install_tools() {
     have age || missing+=(age)
     shared node || missing+=(nodejs)
     shared npm || missing+=(npm)
+    [ "$(node -p 'parseInt(process.versions.node) >= 26' 2>/dev/null)" = true ] ||
+        die "the clients need Node.js 26 or newer; install it in /usr/local, for example from nodejs.org"
     have javac || missing+=(default-jdk-headless)
     [ -e /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
     ruby -e 'require "active_record"; require "pg"' 2>/dev/null ||
@@ -116,15 +118,14 @@ install_tools() {
 # Clients and an application that are not Debian's, once for each version asked for.
 clients_dir=target/test-clients
 python_clients=('psycopg[binary]==3.3.*' 'asyncpg==0.*' 'SQLAlchemy==2.*' 'Django==5.2.*' 'pika==1.3.*' 'celery==5.*' 'redis==7.*' 'pymemcache==4.*')
-node_clients=('pg@8' 'sequelize@6' 'typeorm@0.3' 'amqplib@2' 'ioredis@5' 'redis@5' 'connect-redis@9')
+node_clients=('pg@8' 'sequelize@6' 'typeorm@1' 'amqplib@2' 'ioredis@6' 'redis@6' 'connect-redis@11')
 # Decodes what nodes export with OTLP.
 python_clients+=('opentelemetry-proto==1.*')
 # S3 clients, and moto: an S3 server for backups. Its extra `server` would add all of AWS.
 python_clients+=('boto3==1.*' 'django-storages==1.14.*' 'moto[s3]==5.*' 'flask==3.*' 'flask-cors==6.*')
-# Exact versions, because the SDK drops versions of Node.js without a new major version.
-node_clients+=('@aws-sdk/client-s3@3.1194.0' '@aws-sdk/lib-storage@3.1193.0' '@aws-sdk/s3-request-presigner@3.1184.0')
-# It drives Chromium. Newer versions need a newer Node.js than Debian 12 has.
-node_clients+=('playwright-core@1.56.1')
+node_clients+=('@aws-sdk/client-s3@3' '@aws-sdk/lib-storage@3' '@aws-sdk/s3-request-presigner@3')
+# It drives Chromium.
+node_clients+=('playwright-core@1.66')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
 # The wheels of an application, which nodes build with Debian's Python.
 site=('wagtail==7.0.*' 'gunicorn==23.*' 'psycopg[binary]==3.3.*' 'dj-database-url==3.*' 'django-storages[s3]==1.14.*')
@@ -158,12 +159,8 @@ install_node_packages() {
 # For tests/backlogs and tests/worker_rollouts.py. Workers run them with Debian's Python.
 install_job_libraries() {
     local folder=$clients_dir/jobs
-    install_node_packages "$folder" bullmq@6 ioredis@6 pg-boss@12.40
-    install_node_packages "$clients_dir/launchers" yarn@1 pnpm@10 cross-env@7
-    # The oldest version that pg-boss supports. Without it, the tests use the machine's.
-    if [ ! -x /opt/node22/bin/node ] && have micromamba && [ -w /opt ]; then
-        micromamba create --quiet --yes --prefix /opt/node22 --channel conda-forge nodejs=22
-    fi
+    install_node_packages "$folder" bullmq@6 ioredis@6 pg-boss@12.45
+    install_node_packages "$clients_dir/launchers" yarn@1 pnpm@10 cross-env@10
     [ "${RUNG_TEST_LONG:-}" != 1 ] || [ -d "$folder/python" ] ||
         "$clients_dir/python/bin/pip" --python /usr/bin/python3 install --quiet --disable-pip-version-check \
             --target "$folder/python" 'rq==3.*' 'celery==5.*' 'redis==8.*' 'procrastinate==3.*' 'psycopg[binary]==3.3.*'

@@ -120,7 +120,7 @@ class Libraries(Shop):
         self.results.mkdir()
         self.results.chmod(0o777)
         self.variables = {
-            "PATH": "/opt/node22/bin:/usr/local/bin:/usr/bin:/bin",
+            "PATH": "/usr/local/bin:/usr/bin:/bin",
             "PYTHONPATH": f"{installed}/python",
             "NODE_PATH": f"{installed}/node_modules",
             "RESULTS": str(self.results),

@@ -45,7 +45,7 @@ class Queries(Shop):
         self.start(nodes=1)
         self.deploy("[db]\nengine = 'postgres'\n[worker.idle]\ncommand = 'true'\ninstances = 0")
         variables = {"DATABASE_URL": self.url("db"), "PYTHONPATH": "python"}
-        variables["PATH"] = f"/opt/node22/bin:{os.environ['PATH']}"
+        variables["PATH"] = os.environ["PATH"]
         for command, setting, expected in [
             (["node", "-e", PG_BOSS_PROGRAM], PG_BOSS, ["0 0", "1 1"]),
             ([PYTHON, "-c", PROCRASTINATE_PROGRAM], PROCRASTINATE, ["4 4", "0 0"]),

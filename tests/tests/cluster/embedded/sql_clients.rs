@@ -140,7 +140,7 @@ fn pgjdbc_prepares_batches_copies_and_describes(cluster: &Cluster) {
 fn mappers_create_reflect_and_store(cluster: &Cluster) {
     if !skipped(missing()) {
         cluster.run_client("sequelize_client.js", "Sequelize 6");
-        cluster.run_client("typeorm_client.js", "TypeORM 0");
+        cluster.run_client("typeorm_client.js", "TypeORM 1");
     }
 }
 

@@ -21,7 +21,7 @@ const LOCKS: [(&str, &str); 6] = [
 
 /// The code names of the long-term support releases 4, 6 and so on.
 const LTS_NAMES: &str =
-    "argon boron carbon dubnium erbium fermium gallium hydrogen iron jod krypton";
+    "argon boron carbon dubnium erbium fermium gallium hydrogen iron jod krypton lithium";
 
 /// Packages and their versions, with the Node.js versions on which they work.
 const LIMITS: &[(&str, &str, &str)] = &[
@@ -164,8 +164,8 @@ fn local_dependencies(package: &Value) -> impl Iterator<Item = String> {
 }
 
 fn wanted(source: &dyn Source, package: &Value) -> Result<Wanted, PlanError> {
-    let mut wanted =
-        Wanted::any("Node.js").defaulting_to(&["22", "24", "20", "18", "16", "14", "12", "10"]);
+    let mut wanted = Wanted::any("Node.js")
+        .defaulting_to(&["22", "24", "26", "20", "18", "16", "14", "12", "10"]);
     let path = if source.has(".nvmrc") { ".nvmrc" } else { ".node-version" };
     match version_file(source, path)?.map(|text| text.to_ascii_lowercase()).as_deref() {
         None => wanted.pin_from_tool_versions(source, "nodejs", 1)?,
