@@ -35,12 +35,11 @@ const LOG_TAIL: usize = 30;
 pub fn binaries() -> PathBuf {
     let built = match std::env::var_os("RUNG_BIN") {
         Some(given) => PathBuf::from(given),
-        // target/debug/deps/cluster-hash: two up; target/debug/db-attack: one.
+        // Test programs are in target/debug/build/PACKAGE/HASH/out.
         None => {
             let this = std::env::current_exe().expect("the path of this test");
-            let near = this.ancestors().skip(1).take(2);
-            let with_rungd = near.clone().find(|folder| folder.join("rungd").exists());
-            with_rungd.or(near.last()).expect("a target directory").to_owned()
+            let built = this.ancestors().find(|folder| folder.join("rungd").exists());
+            built.expect("rungd is missing: run `cargo build`").to_owned()
         }
     };
     for name in ["rungd", "ctl", "hello"] {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rung_outbound::{ConnectError, Connector, Environment, Trust};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::net::TcpStream;
@@ -38,7 +38,7 @@ impl Verification<'_> {
                 other => io::Error::other(other).into(),
             });
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .dangerous()
@@ -47,6 +47,11 @@ impl Verification<'_> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
     }
+}
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
+fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// Signatures prove nothing about a certificate that anybody may have issued, so it skips them too.
@@ -84,6 +89,6 @@ impl ServerCertVerifier for AnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }

@@ -90,6 +90,7 @@ impl Endpoint {
     }
 
     async fn handshake(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = PinnedCa { ca_hash: self.token.ca_hash, provider: Arc::clone(&provider) };
         let config = ClientConfig::builder_with_provider(provider)

@@ -37,7 +37,7 @@ impl Sha1 {
         }
         self.update(&bits.to_be_bytes());
         let mut digest = [0; 20];
-        for (target, word) in digest.chunks_exact_mut(4).zip(self.state) {
+        for (target, word) in digest.as_chunks_mut::<4>().0.iter_mut().zip(self.state) {
             target.copy_from_slice(&word.to_be_bytes());
         }
         digest
@@ -45,7 +45,7 @@ impl Sha1 {
 
     fn compress(&mut self) {
         let mut words = [0u32; 80];
-        for (word, bytes) in words.iter_mut().zip(self.block.chunks_exact(4)) {
+        for (word, bytes) in words.iter_mut().zip(self.block.as_chunks::<4>().0) {
             *word = u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
         }
         for i in 16..80 {

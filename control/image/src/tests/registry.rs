@@ -88,6 +88,7 @@ fn a_token_is_sent_to_the_registry_but_not_to_its_storage() {
 fn a_private_registry_needs_its_ca_and_credentials() {
     let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(issued.signing_key.serialize_der()).unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -61,7 +61,7 @@ pub async fn version(
 
 /// Some servers list the time in milliseconds, while `Last-Modified` has only seconds.
 pub fn upload_time(object: &ListedObject) -> Option<SystemTime> {
-    object.last_modified.parse::<Timestamp>().ok().map(SystemTime::from)
+    object.last_modified.parse::<Timestamp>().ok()?.try_into().ok()
 }
 
 /// The time until the second of an upload has passed on the server, whose clock shows `now`.

@@ -80,6 +80,7 @@ impl Connector {
     /// # Errors
     /// When the certificates that `trust` specifies cannot be used.
     pub fn new(trust: Trust<'_>, environment: &Environment) -> Result<Self, TrustError> {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

@@ -39,14 +39,14 @@ impl Proxy {
     pub fn of(environment: &Environment) -> Option<Self> {
         let url = environment.https_proxy.as_deref()?;
         let any_host = Uri::from_static("https://host.invalid");
-        let server = Matcher::builder().https(url).build().intercept(&any_host);
+        let server = Matcher::builder().https(url).build_lossy().intercept(&any_host);
         let no_proxy = environment.no_proxy.as_deref().unwrap_or_default();
         if no_proxy.split(',').any(|entry| entry.trim() == "*") {
             return None;
         }
         Some(Self {
             server: server.filter(|server| server.uri().scheme_str() == Some("http")),
-            exceptions: Matcher::builder().https("proxy.invalid").no(no_proxy).build(),
+            exceptions: Matcher::builder().https("proxy.invalid").no(no_proxy).build_lossy(),
         })
     }
 

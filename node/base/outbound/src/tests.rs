@@ -22,6 +22,7 @@ impl Server {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".into(), "ca.test".into()]);
         let made = made.unwrap();
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

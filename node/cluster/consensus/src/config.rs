@@ -124,15 +124,15 @@ impl GroupConfig {
             enable_pre_vote: Some(true),
             // `keep_beating` sends them.
             enable_heartbeat: false,
-            // Until it is known that the replica has forgotten nothing; see
-            // `returning`.
+            enable_tick: false,
+            // `Turns` enables them.
             enable_elect: false,
             // A follower whose disk lost entries receives them again; see `reversion`.
             allow_log_reversion: Some(true),
             // A leader that is heard but hears nobody falls silent from time to
             // time, so that its followers may elect another.
             quorum_loss_probe_interval: Some(2 * millis(self.election.1)),
-            backoff: "20ms 40ms 80ms ...500ms".to_owned(),
+            backoff: Some("20ms 40ms 80ms ...500ms".to_owned()),
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| error.to_string())

@@ -49,7 +49,7 @@ impl From<&RaftMembership> for MembershipForm {
         let set = |ids: &BTreeSet<u64>| ids.iter().map(|id| NodeId(*id)).collect();
         Self {
             voters: membership.get_joint_config().iter().map(set).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
         }
     }
 }

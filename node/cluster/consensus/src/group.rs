@@ -11,8 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError};
 use openraft::impls::EmptyNode;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
 };
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
@@ -233,14 +232,12 @@ impl Group {
     ) -> BoxFuture<'a, Result<(), ChangeError>> {
         Box::pin(async move {
             let voters: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
-            let change = self.0.raft.change_membership(voters, false);
-            self.changed(
-                tokio::time::timeout(deadline, self.prepare_proposal().then(|()| change)).await,
-            )
+            let change = self.prepare_proposal().then(|()| self.change_jointly(&voters));
+            tokio::time::timeout(deadline, change).await.unwrap_or(Err(ChangeError::OutcomeUnknown))
         })
     }
 
-    fn changed<T>(
+    pub(crate) fn changed<T>(
         &self,
         result: Result<
             Result<T, RaftError<Types, ClientWriteError<Types>>>,
@@ -405,10 +402,16 @@ impl Group {
             };
             self.update_timer(ElectionTimer::waive);
             self.0.sleep.revoke_lease();
+            // A repeated hint would restart the election that is under way.
+            if self.0.log.is_leaving(vote.leader_id.term) {
+                return;
+            }
             // Sent to ourselves and naming another: its only effect is that the lease of
             // this leader is over here.
             let lets_go = TransferLeaderRequest::new(vote, leader.0, None);
             let suspected = self.0.raft.handle_transfer_leader(lets_go).await;
+            // A campaign could time out while its own vote waits for the promise. Hints are repeated.
+            let stands = stands && !self.0.log.promise().is_active();
             let suspected = match suspected {
                 Ok(_) if stands && !self.0.returning.is_true() => {
                     self.0.raft.trigger().elect(true).await
@@ -498,6 +501,9 @@ impl Group {
                 if self.contradicts_commits(&ballot, previous, &entries).await? {
                     return Ok(Answer::Conflict);
                 }
+                // openraft confirms a heartbeat even if this replica's disk has stalled. The leader
+                // would then accept writes that it cannot commit.
+                let pending_appends = entries.is_empty().then(|| self.0.log.pending_appends());
                 let rpc = AppendEntriesRequest {
                     vote: ballot.into(),
                     prev_log_id: previous.map(log_id),
@@ -506,22 +512,20 @@ impl Group {
                 };
                 let received = Instant::now();
                 let answer = raft.append_entries(rpc).await.map(append_answer).map_err(stopped)?;
+                if let (Answer::Appended, Some(pending_appends)) = (&answer, pending_appends) {
+                    pending_appends.await;
+                }
                 let promises = answer == Answer::Appended
                     && lease_ms.is_some_and(|millis| self.promise(ballot.term, received, millis));
                 Ok(if promises { Answer::Promised } else { answer })
             }
             Request::Vote { ballot, last, transfer } => {
                 speaks_for_itself(from, &ballot)?;
-                if transfer {
-                    self.0.log.promise().release(ballot.term.saturating_sub(1));
-                }
-                let rpc = vote_request(ballot, last, transfer);
-                raft.vote(rpc).await.map(|vote| vote_answer(&vote)).map_err(stopped)
+                self.answer_vote(ballot, last, transfer).await.map_err(stopped)
             }
-            Request::PreVote { ballot, last, transfer } => {
+            Request::PreVote { ballot, last, transfer: _ } => {
                 speaks_for_itself(from, &ballot)?;
-                let rpc = vote_request(ballot, last, transfer);
-                raft.pre_vote(rpc).await.map(|vote| vote_answer(&vote)).map_err(stopped)
+                self.answer_pre_vote(ballot, last).await.map_err(stopped)
             }
             Request::Transfer { ballot, to, last } => {
                 speaks_for_itself(from, &ballot)?;
@@ -555,32 +559,12 @@ fn speaks_for_itself(from: NodeId, ballot: &Ballot) -> Result<(), Refusal> {
     if ballot.node == from { Ok(()) } else { Err(Refusal::Impersonation) }
 }
 
-fn vote_request(
-    ballot: Ballot,
-    last: Option<crate::status::Position>,
-    transfer: bool,
-) -> VoteRequest<Types> {
-    let mut request = VoteRequest::new(ballot.into(), last.map(log_id));
-    request.leadership_transfer = transfer;
-    request
-}
-
-fn append_answer(response: AppendEntriesResponse<Types>) -> Answer {
-    match response {
-        AppendEntriesResponse::Success => Answer::Appended,
-        AppendEntriesResponse::PartialSuccess(last) => {
-            Answer::AppendedUpTo(last.as_ref().map(position))
-        }
-        AppendEntriesResponse::Conflict => Answer::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => Answer::Higher((&vote).into()),
-    }
-}
-
-fn vote_answer(response: &VoteResponse<Types>) -> Answer {
-    Answer::Vote {
-        ballot: (&response.vote).into(),
-        granted: response.vote_granted,
-        last: response.last_log_id.as_ref().map(position),
+fn append_answer(result: AppendResult<Types>) -> Answer {
+    match result {
+        // openraft accepts all entries of a request or none.
+        Ok(_) => Answer::Appended,
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => Answer::Conflict,
+        Err(AppendError::HigherVote(vote)) => Answer::Higher((&vote).into()),
     }
 }
 

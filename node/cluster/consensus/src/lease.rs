@@ -76,6 +76,10 @@ impl Promise {
         state.current.take_if(|(promised, _)| *promised <= term);
     }
 
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.lock().current.is_some_and(|(_, until)| until > Instant::now())
+    }
+
     /// Waits until the replica may vote in `term`.
     pub(crate) async fn wait_to_vote(&self, term: u64) {
         let current = {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -15,10 +16,12 @@ use rung_proto::{GroupId, NodeId, encoding};
 use rung_wal::{GroupState, LogEntry, ReadError, Wal, WalError, Write};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 
 use crate::entry;
 use crate::lease::Promise;
 use crate::message::Ballot;
+use crate::prefetch::Prefetch;
 use crate::raft_types::{
     RaftEntry, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote, Types, log_id, position,
 };
@@ -53,6 +56,8 @@ struct AppliedMembership {
 #[derive(Debug)]
 struct Known {
     vote: Option<RaftVote>,
+    /// The term of the last vote that was submitted, which may not be saved yet.
+    submitted_term: u64,
     committed: Option<RaftLogId>,
     committed_is_written: bool,
     purged: Option<RaftLogId>,
@@ -68,6 +73,16 @@ struct Inner {
     damage: OnceLock<String>,
     was_dropped: bool,
     promise: Promise,
+    appends: Appends,
+    prefetch: Prefetch,
+}
+
+/// Counts the appends since the log was opened. The write-ahead log completes them in order.
+#[derive(Default)]
+struct Appends {
+    queued: AtomicU64,
+    completed: AtomicU64,
+    changed: Notify,
 }
 
 /// A group's log in the node's write-ahead log. Clones share it.
@@ -200,6 +215,7 @@ impl GroupLog {
         }
         let known = Known {
             vote: vote.map(RaftVote::from),
+            submitted_term: 0,
             committed: committed.map(log_id),
             committed_is_written: true,
             purged: purged.map(log_id),
@@ -207,8 +223,38 @@ impl GroupLog {
         };
         let (known, damage) = (Mutex::new(known), OnceLock::new());
         let was_dropped = value(&state.meta, key::RETURNING)?.unwrap_or(false);
-        let promise = Promise::default();
-        Ok(Self(Arc::new(Inner { wal, group, append_bytes, known, damage, was_dropped, promise })))
+        let (promise, appends, prefetch) = Default::default();
+        let inner = Inner {
+            wal,
+            group,
+            append_bytes,
+            known,
+            damage,
+            was_dropped,
+            promise,
+            appends,
+            prefetch,
+        };
+        Ok(Self(Arc::new(inner)))
+    }
+
+    /// Resolves when the appends that were queued before this call have been synced or have failed.
+    pub(crate) fn pending_appends(&self) -> impl Future<Output = ()> {
+        let appends = &self.0.appends;
+        let queued = appends.queued.load(Ordering::SeqCst);
+        async move {
+            loop {
+                let changed = appends.changed.notified();
+                if appends.completed.load(Ordering::SeqCst) >= queued {
+                    return;
+                }
+                changed.await;
+            }
+        }
+    }
+
+    pub(crate) fn prefetch(&self) -> &Prefetch {
+        &self.0.prefetch
     }
 
     pub(crate) fn promise(&self) -> &Promise {
@@ -258,6 +304,11 @@ impl GroupLog {
     /// The term of the last vote that was saved, which happens before the vote takes effect.
     pub(crate) fn newest_vote_term(&self) -> u64 {
         self.known().vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// Whether a vote of a later term was submitted. Raft's metrics show it only once it is saved.
+    pub(crate) fn is_leaving(&self, term: u64) -> bool {
+        self.known().submitted_term > term
     }
 
     fn known(&self) -> std::sync::MutexGuard<'_, Known> {
@@ -431,6 +482,7 @@ impl RaftLogReader<Types> for GroupLog {
         self.read(start, end, self.0.append_bytes).await
     }
 
+    /// For the state machine only, which must pass each payload to [`Prefetch::take`].
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -448,7 +500,8 @@ impl RaftLogReader<Types> for GroupLog {
                 match log.read(start, end, max_bytes).await {
                     Ok(read) => {
                         let next = read.last().map_or(end, |last| last.log_id.index + 1);
-                        let read: Vec<_> = read.into_iter().map(Ok).collect();
+                        let read: Vec<_> =
+                            read.into_iter().map(|it| Ok(log.prefetch().admit(it))).collect();
                         Some((read, (log, next)))
                     }
                     Err(error) => Some((vec![Err(error)], (log, end))),
@@ -479,6 +532,7 @@ impl RaftLogStorage<Types> for GroupLog {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         let term = vote.leader_id.term;
+        self.known().submitted_term = term;
         if vote.committed {
             self.0.promise.release(term.saturating_sub(1));
         }
@@ -525,9 +579,13 @@ impl RaftLogStorage<Types> for GroupLog {
         let mut writes = vec![Write::Append { entries: piece }];
         writes.extend(self.unwritten_committed());
         written.push(self.queue(writes).await);
+        let (log, serial) =
+            (self.clone(), self.0.appends.queued.fetch_add(1, Ordering::SeqCst) + 1);
         tokio::spawn(async move {
             let result = futures_util::future::try_join_all(written).await;
             callback.io_completed(result.map(drop).map_err(io::Error::other));
+            log.0.appends.completed.fetch_max(serial, Ordering::SeqCst);
+            log.0.appends.changed.notify_waiters();
         });
         Ok(())
     }

@@ -19,9 +19,8 @@ use openraft::errors::{
 use openraft::impls::EmptyNode;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
@@ -220,13 +219,19 @@ fn append_request(rpc: &AppendEntriesRequest<Types>) -> Request {
     }
 }
 
-fn append_response(answer: Answer) -> Rpc<AppendEntriesResponse<Types>> {
-    Ok(match answer {
-        Answer::Appended | Answer::Promised => AppendEntriesResponse::Success,
-        Answer::AppendedUpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(log_id)),
-        Answer::Conflict => AppendEntriesResponse::Conflict,
-        Answer::Higher(ballot) => AppendEntriesResponse::HigherVote(ballot.into()),
-        other => return Err(strange(&other)),
+/// The result of a request with the entries after `previous`, up to `last`.
+fn append_result(
+    answer: Answer,
+    previous: Option<RaftLogId>,
+    last: Option<RaftLogId>,
+) -> Rpc<AppendResult<Types>> {
+    Ok(match (answer, previous) {
+        (Answer::Appended | Answer::Promised, _) => Ok(last),
+        (Answer::AppendedUpTo(matched), _) => Ok(matched.map(log_id)),
+        // Responses carry no hint, so the leader finds the common prefix by binary search.
+        (Answer::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+        (Answer::Higher(ballot), _) => Err(AppendError::HigherVote(ballot.into())),
+        (other, _) => return Err(strange(&other)),
     })
 }
 
@@ -246,21 +251,23 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<Types>> {
+    ) -> Rpc<AppendResult<Types>> {
         let deadline = self.peers.append_deadline;
         let call = self.peers.call(self.to, append_request(&rpc), &rpc.entries, deadline);
-        append_response(call.await?)
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        append_result(call.await?, rpc.prev_log_id, last)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<Types>>>>>
+        option: RPCOption,
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let mut pipeline = Pipeline {
+            heartbeat_timeout: self.is_for_heartbeats.then(|| option.hard_ttl()),
             peer: self,
             input: Some(input),
             under_way: VecDeque::new(),
@@ -277,14 +284,15 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<Types>> {
         let request = Request::Vote {
             ballot: (&rpc.vote).into(),
             last: rpc.last_log_id.as_ref().map(position),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
         };
-        vote_response(self.peers.call(self.to, request, &[], option.hard_ttl()).await?)
+        // A voter first waits out its promise and then its disk. A late grant still counts.
+        vote_response(self.peers.call(self.to, request, &[], self.peers.append_deadline).await?)
     }
 
     async fn pre_vote(
@@ -295,7 +303,7 @@ impl RaftNetworkV2<Types> for Peer {
         let request = Request::PreVote {
             ballot: (&rpc.vote).into(),
             last: rpc.last_log_id.as_ref().map(position),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
         };
         vote_response(self.peers.call(self.to, request, &[], option.hard_ttl()).await?)
     }
@@ -454,6 +462,9 @@ struct UnderWay {
 /// Messages with entries, several under way, answered in their order.
 struct Pipeline<'s, S> {
     peer: &'s Peer,
+    /// Present for a heartbeat. openraft sends the next one only when this one has ended, so a
+    /// lost heartbeat must time out before the follower does.
+    heartbeat_timeout: Option<Duration>,
     input: Option<S>,
     under_way: VecDeque<UnderWay>,
     /// The last entry that was sent.
@@ -477,10 +488,7 @@ impl<S> Pipeline<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 {
-    fn poll_next(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Rpc<StreamAppendResult<Types>>>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Rpc<AppendResult<Types>>>> {
         if self.ended {
             return Poll::Ready(None);
         }
@@ -561,11 +569,15 @@ where
         if self.peer.is_for_heartbeats && self.peer.skips_heartbeat() {
             return Sent::Answered(Ok(Answer::Appended));
         }
-        // Whoever sends a heartbeat waits for less. A message without entries on a busy
-        // stream may come to its turn behind many that have some.
+        // On a busy stream, a message without entries may queue behind many that have some.
         let Peer { peers, to, .. } = self.peer;
         let deadline = peers.append_deadline;
         let mut call = peers.call(*to, append_request(request), &request.entries, deadline);
+        if let Some(limit) = self.heartbeat_timeout {
+            let timed_out = |error| Err(RPCError::Network(RaftNetworkError::new(&error)));
+            let limited = tokio::time::timeout(limit + rung_sched::allowance(), call);
+            call = limited.map(move |result| result.unwrap_or_else(timed_out)).boxed();
+        }
         match call.poll_unpin(context) {
             Poll::Ready(answer) => Sent::Answered(answer),
             Poll::Pending => Sent::Waiting(call),
@@ -577,16 +589,12 @@ where
         answer: Rpc<Answer>,
         previous: Option<RaftLogId>,
         last: Option<RaftLogId>,
-    ) -> Rpc<StreamAppendResult<Types>> {
-        let response = append_response(answer?)?;
-        if response.is_conflict() && previous.is_none() {
-            return Err(strange(&Answer::Conflict));
-        }
-        let result = response.into_stream_result(previous, last);
+    ) -> Rpc<AppendResult<Types>> {
+        let result = append_result(answer?, previous, last)?;
         // The follower had accepted the messages before this one when it answered
         // them, so it misses `previous` only because this one overtook them. That
         // says nothing about its log, and the protocol would take it for a loss.
-        if self.answered > 0 && matches!(result, Err(StreamAppendError::Conflict(_))) {
+        if self.answered > 0 && matches!(result, Err(AppendError::Conflict { .. })) {
             return Err(RPCError::Network(RaftNetworkError::from_string(
                 "a message arrived out of order",
             )));

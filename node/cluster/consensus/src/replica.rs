@@ -304,6 +304,8 @@ impl Replica {
             let (item, responder) = item?;
             match item.payload {
                 EntryPayload::Normal(payload) => {
+                    let payload =
+                        self.log.prefetch().take(&self.log, item.log_id.index, payload).await?;
                     let payload = entry::proposed(&payload);
                     batch.bytes += payload.len();
                     batch.entries.push(Committed {

@@ -44,7 +44,7 @@ pub(crate) fn status_of(metrics: &RaftMetrics<Types>, contacts: &Contacts) -> Gr
         role,
         term: metrics.current_term,
         leader: known_leader(metrics.current_leader),
-        learners: node_ids(membership.learner_ids()),
+        learners: node_ids(membership.non_write_voter_ids()),
         voters,
         changing: membership.get_joint_config().len() > 1
             || metrics.membership_config != metrics.committed_membership_config,
@@ -101,12 +101,9 @@ pub(crate) async fn watch_group(
             (status_of(&report, &contacts), returns.is_due(&report))
         };
         let stopped = matches!(now.role, GroupRole::Stopped(_));
-        if complete {
-            match returns.finish().await {
-                Ok(()) => raft.runtime_config().elect(true),
-                // The protocol meets the same error and stops.
-                Err(error) => tracing::warn!(%error, "cannot re-enable elections on a replica"),
-            }
+        if complete && let Err(error) = returns.finish().await {
+            // The protocol meets the same error and stops.
+            tracing::warn!(%error, "cannot re-enable elections on a replica");
         }
         status.send_if_modified(|status| {
             // A shared heartbeat may have been confirmed meanwhile.

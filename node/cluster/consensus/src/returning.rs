@@ -40,6 +40,10 @@ impl Returning {
         self.0.send_replace(returns);
     }
 
+    pub(crate) fn subscribe(&self) -> watch::Receiver<bool> {
+        self.0.subscribe()
+    }
+
     /// Whether the replica must stay out of elections.
     pub(crate) fn is_true(&self) -> bool {
         *self.0.borrow()

@@ -73,7 +73,6 @@ impl Group {
                 }
             }
             group.0.returning.set(false);
-            group.0.raft.runtime_config().elect(true);
         });
     }
 

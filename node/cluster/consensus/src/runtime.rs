@@ -59,8 +59,8 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // The protocol uses this for responses to heartbeats and votes. A late response is safe
-        // to accept: the leader's lease counts from when the request was sent.
+        // The protocol uses this to report late responses to heartbeats and votes. The timeouts
+        // in `peer` end the requests.
         TokioRuntime::timeout(duration + rung_sched::allowance(), future)
     }
 

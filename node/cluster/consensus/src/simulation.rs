@@ -29,6 +29,8 @@ mod machine;
 #[cfg(test)]
 mod overload;
 #[cfg(test)]
+mod overrides;
+#[cfg(test)]
 mod reverts;
 #[cfg(test)]
 mod run;

@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
-use openraft::Raft;
+use futures_util::FutureExt as _;
+use openraft::{AsyncRuntime as _, Raft};
+use rand::RngExt as _;
 use rung_proto::NodeId;
 use rung_sched::{sleep_until, tick_within};
 use tokio::sync::watch;
@@ -21,6 +23,7 @@ use crate::election_timer::SharedTimer;
 use crate::raft_types::Types;
 use crate::replica::Replica;
 use crate::returning::Returning;
+use crate::runtime::Runtime;
 use crate::sleep::Sleep;
 use crate::status::{GroupRole, GroupStatus};
 
@@ -50,6 +53,19 @@ fn waits(
     }
 }
 
+/// Switches openraft's election timer on or off. Every switch wakes openraft, even without a change.
+fn enable_elections(raft: &Raft<Types, Replica>, is_enabled: bool) {
+    if raft.runtime_config().is_elect_enabled() == is_enabled {
+        return;
+    }
+    raft.runtime_config().elect(is_enabled);
+    if is_enabled {
+        // The timer fires once per deadline, which may have been while elections were briefly
+        // disabled. If the queue is full, its messages move the deadline.
+        let _ = tokio::task::unconstrained(raft.trigger().tick()).now_or_never();
+    }
+}
+
 /// Decides when this voter may campaign: in its turn, and not before its election timer allows.
 pub(crate) struct Turns {
     me: NodeId,
@@ -61,6 +77,8 @@ pub(crate) struct Turns {
     /// The last term in which this node was elected.
     led_term: Option<u64>,
     turn: Option<Instant>,
+    /// When elections are enabled, once nothing else forbids them.
+    resume_at: Option<Instant>,
 }
 
 impl Turns {
@@ -79,10 +97,11 @@ impl Turns {
             last_leader: None,
             led_term: None,
             turn: None,
+            resume_at: None,
         }
     }
 
-    /// Enables and disables elections until the group stops.
+    /// Enables and disables elections until the group stops. No other task may enable them.
     pub(crate) async fn run(
         mut self,
         raft: Raft<Types, Replica>,
@@ -90,6 +109,7 @@ impl Turns {
         sleep: Sleep,
     ) {
         self.term = status.borrow().term;
+        let mut returning = self.returning.subscribe();
         let mut due = Instant::now();
         let mut wake = pin!(sleep_until(due));
         loop {
@@ -103,8 +123,8 @@ impl Turns {
                 (self.hold(&status, now.saturating_duration_since(due)), status.is_leader())
             };
             if sleep.is_asleep() {
-                raft.runtime_config().elect(false);
-                raft.runtime_config().tick(false);
+                enable_elections(&raft, false);
+                self.resume_at = None;
                 sleep.until_awake().await;
                 due = Instant::now();
                 continue;
@@ -112,12 +132,11 @@ impl Turns {
             // openraft's own election timeout expires during a sleep.
             let deadline = sleep.election_deadline().filter(|(term, _)| *term == self.term);
             let hold = deadline.map_or(hold, |(_, at)| hold.max(at.saturating_duration_since(now)));
-            // A replica that has yet to return stays out of elections altogether.
-            if !self.returning.is_true() {
-                raft.runtime_config().elect(self.turn.is_none() && hold.is_zero());
-            }
-            // openraft's tick only starts elections.
-            raft.runtime_config().tick(!is_leader && hold.is_zero());
+            // A replica that has yet to return stays out of elections altogether. A leader would
+            // campaign when its leadership transfer is slow; its followers decide that instead.
+            let is_excluded = *returning.borrow_and_update() || is_leader || self.turn.is_some();
+            let hold = self.add_jitter(now, hold, is_excluded);
+            enable_elections(&raft, !is_excluded && hold.is_zero());
             // Heartbeats and waivers change the timer without waking this task.
             let poll =
                 tick_within(if self.timer.is_some() { self.config.election.0 } else { IDLE });
@@ -130,9 +149,22 @@ impl Turns {
             tokio::select! {
                 biased;
                 changed = status.changed() => if changed.is_err() { return },
+                _ = returning.changed() => {}
                 () = &mut wake => {}
             }
         }
+    }
+
+    /// Extends a `hold` that has ended by a random time. openraft's own random timeout may have
+    /// expired by then, so followers that last heard the leader together would split the vote.
+    fn add_jitter(&mut self, now: Instant, hold: Duration, is_excluded: bool) -> Duration {
+        if is_excluded || !hold.is_zero() {
+            self.resume_at = None;
+            return hold;
+        }
+        let jitter =
+            || Runtime::thread_rng().random_range(Duration::ZERO..=self.config.election.0 / 7);
+        self.resume_at.get_or_insert_with(|| now + jitter()).saturating_duration_since(now)
     }
 
     fn update_turn(&mut self, now: Instant, status: &GroupStatus) {
@@ -144,6 +176,8 @@ impl Turns {
         } else if status.term > self.term && !self.returning.is_true() {
             let longest = self.config.election_max();
             let wait = waits(&status.voters, self.last_leader, self.me, status.term, longest);
+            // A voter may delay its vote this long, until its promise has expired.
+            let wait = if status.role == GroupRole::Candidate { wait.max(longest) } else { wait };
             // Under overload the votes of this term may still be on their way.
             let is_waived = |timer: &SharedTimer| timer.with(|timer, now| timer.is_waived(now));
             let is_urgent = self.timer.as_ref().is_some_and(is_waived);

@@ -32,7 +32,7 @@ fn parse_socket(line: &[u8]) -> Option<Socket> {
         8 => IpAddr::V4(Ipv4Addr::from(word(address)?)),
         32 => {
             let mut bytes = [0; 16];
-            for (index, target) in bytes.chunks_exact_mut(4).enumerate() {
+            for (index, target) in bytes.as_chunks_mut::<4>().0.iter_mut().enumerate() {
                 target.copy_from_slice(&word(address.get(index * 8..index * 8 + 8)?)?);
             }
             Ipv6Addr::from(bytes).to_canonical()

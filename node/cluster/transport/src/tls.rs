@@ -71,6 +71,7 @@ impl ResolvesClientCert for Credentials {
     }
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
 fn crypto() -> CryptoProvider {
     provider::default_provider()
 }

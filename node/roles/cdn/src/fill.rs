@@ -228,7 +228,7 @@ impl Fill {
                 let length = Some(part.range.end - part.range.start);
                 let is_complete = length == Some(part.total);
                 let response = Response { status: 200, reason: b"OK", length, ..*response };
-                (response, Some(part).filter(|_| !is_complete))
+                (response, (!is_complete).then_some(part))
             }
             _ => (*response, None),
         };

@@ -282,16 +282,16 @@ impl Chunk {
 
     /// Of every page the image before, if there was one, and after.
     fn both(&self, pages: &[Changed]) -> Vec<(Option<&[u8]>, &[u8])> {
-        let mut old_images = self.before.chunks_exact(PAGE_BYTES);
-        let new_images = self.after.chunks_exact(PAGE_BYTES);
-        let old = |one: &Changed| one.before.and_then(|_| old_images.next());
-        pages.iter().map(old).zip(new_images).collect()
+        let mut old_images = self.before.as_chunks::<PAGE_BYTES>().0.iter();
+        let new_images = self.after.as_chunks::<PAGE_BYTES>().0.iter();
+        let old = |one: &Changed| one.before.and_then(|_| old_images.next()).map(|it| &it[..]);
+        pages.iter().map(old).zip(new_images.map(|it| &it[..])).collect()
     }
 }
 
 fn read_all(images: &Images, pages: &[(u32, Place)]) -> io::Result<Vec<u8>> {
     let mut all = vec![0; pages.len() * PAGE_BYTES];
-    for (&(page, place), image) in pages.iter().zip(all.chunks_exact_mut(PAGE_BYTES)) {
+    for (&(page, place), image) in pages.iter().zip(all.as_chunks_mut::<PAGE_BYTES>().0) {
         images.read(page, place, image)?;
         mask(page, image);
     }

@@ -31,7 +31,8 @@ thread_local! {
 /// There is no memory.
 pub(crate) fn pack(before: &[u8], mut after: Vec<u8>) -> io::Result<Vec<u8>> {
     let mut differs = vec![0; flag_bytes(after.len())];
-    let pages = after.chunks_exact_mut(PAGE_BYTES).zip(before.chunks_exact(PAGE_BYTES));
+    let pages =
+        after.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().zip(before.as_chunks::<PAGE_BYTES>().0);
     for (index, (image, old)) in pages.enumerate() {
         if equal_bytes(image, old) >= STAYED {
             difference(image, old);
@@ -67,7 +68,8 @@ pub(crate) fn unpack(before: &[u8], packed: &[u8], expected: usize) -> io::Resul
         return Err(io::Error::new(io::ErrorKind::InvalidData, "page images are missing"));
     }
     let differs = images.split_off(expected);
-    let pages = images.chunks_exact_mut(PAGE_BYTES).zip(before.chunks_exact(PAGE_BYTES));
+    let pages =
+        images.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().zip(before.as_chunks::<PAGE_BYTES>().0);
     for (index, (image, old)) in pages.enumerate() {
         if differs[index / 8] & 1 << (index % 8) != 0 {
             difference(image, old);

@@ -70,7 +70,7 @@ fn is_shown(connection: &Connection, snapshot: &SnapshotHandle) -> rusqlite::Res
 }
 
 fn code_of(error: &rusqlite::Error) -> Option<i32> {
-    error.sqlite_error().map(|error| error.extended_code)
+    error.sqlite_error().map(|error| error.extended_code.get())
 }
 
 fn begin(connection: &Connection) -> rusqlite::Result<()> {

@@ -213,11 +213,11 @@ impl Inner {
         bytes[..HEADER].copy_from_slice(header);
         bytes[HEADER..2 * HEADER].copy_from_slice(header);
         let marks = [0, 0, frames_of(header), UNUSED, UNUSED, UNUSED];
-        for (at, mark) in bytes[2 * HEADER..].chunks_exact_mut(4).zip(marks) {
+        for (at, mark) in bytes[2 * HEADER..].as_chunks_mut::<4>().0.iter_mut().zip(marks) {
             at.copy_from_slice(&mark.to_ne_bytes());
         }
-        for (word, bytes) in self.regions[0].iter_mut().zip(bytes.chunks_exact(8)) {
-            *word = u64::from_ne_bytes(bytes.try_into().expect("eight bytes"));
+        for (word, bytes) in self.regions[0].iter_mut().zip(bytes.as_chunks::<8>().0) {
+            *word = u64::from_ne_bytes(*bytes);
         }
     }
 }

@@ -68,7 +68,7 @@ impl Frozen {
         if let Some(why) = &kept.given_up {
             return Err(io::Error::other(why.clone()));
         }
-        for (page, image) in (first..).zip(run.chunks_exact_mut(PAGE_BYTES)) {
+        for (page, image) in (first..).zip(run.as_chunks_mut::<PAGE_BYTES>().0) {
             if let Some(place) = kept.places.remove(&page) {
                 self.read_image(&kept, page, Some(place), image)?;
             }
@@ -127,7 +127,7 @@ impl Frozen {
         let mut run = vec![0; RUN.min(pages.len()) * PAGE_BYTES];
         for pages in pages.chunks(RUN) {
             let images = &mut run[..pages.len() * PAGE_BYTES];
-            for (page, image) in pages.iter().zip(images.chunks_exact_mut(PAGE_BYTES)) {
+            for (page, image) in pages.iter().zip(images.as_chunks_mut::<PAGE_BYTES>().0) {
                 self.read_image(kept, *page, kept.places.get(page).copied(), image)?;
             }
             let first = kept.slots;

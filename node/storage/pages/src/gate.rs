@@ -292,7 +292,7 @@ fn begin_at(connection: &Connection, snapshot: Option<&SnapshotHandle>) -> rusql
 
 /// Whether a checkpoint came between loading the snapshot and opening it.
 fn passed(error: &rusqlite::Error) -> bool {
-    let code = error.sqlite_error().map(|error| error.extended_code);
+    let code = error.sqlite_error().map(|error| error.extended_code.get());
     code == Some(ffi::SQLITE_ERROR_SNAPSHOT)
         || error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
 }

@@ -102,7 +102,7 @@ impl Arrival {
                 Ok(())
             }
             Piece::Pages(images) => {
-                for image in images.chunks_exact(PAGE_BYTES) {
+                for image in images.as_chunks::<PAGE_BYTES>().0 {
                     checksums.write(Area::Main, *pages, image, || 0);
                     *pages += 1;
                 }

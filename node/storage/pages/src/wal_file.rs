@@ -100,7 +100,7 @@ impl WalIndex {
             let count = RUN.min(u64::from(frames) - at);
             let bytes = &mut run[..(count * FRAME_BYTES) as usize];
             wal.read_exact_at(bytes, HEADER_BYTES + at * FRAME_BYTES)?;
-            for frame in bytes.chunks_exact(FRAME_BYTES as usize) {
+            for frame in bytes.as_chunks::<{ FRAME_BYTES as usize }>().0 {
                 at += 1;
                 if frame[8..16] != salts {
                     return Err(unexpected(format!("frame {at} belongs to another WAL cycle")));
@@ -120,7 +120,7 @@ impl Images {
     /// Reads one image, or several that follow each other in the main file. Beyond the end of the main file pages are all zero.
     pub fn read(&self, page: u32, place: Place, image: &mut [u8]) -> io::Result<()> {
         self.read_unverified(page, place, image)?;
-        for (page, image) in (page..).zip(image.chunks_exact_mut(PAGE_BYTES)) {
+        for (page, image) in (page..).zip(image.as_chunks_mut::<PAGE_BYTES>().0) {
             let (area, number) = match place {
                 Place::Frame(frame) => (Area::Wal, frame),
                 Place::Main => (Area::Main, page),
@@ -241,7 +241,7 @@ pub(crate) fn validate(wal: &File, salts: Salts, frames: u32) -> io::Result<()> 
 
 fn checksum(big_endian: bool, [mut one, mut two]: [u32; 2], bytes: &[u8]) -> [u32; 2] {
     let word = |bytes: &[u8]| if big_endian { be32(bytes) } else { be32(bytes).swap_bytes() };
-    for pair in bytes.chunks_exact(8) {
+    for pair in bytes.as_chunks::<8>().0 {
         one = one.wrapping_add(word(&pair[..4])).wrapping_add(two);
         two = two.wrapping_add(word(&pair[4..])).wrapping_add(one);
     }

@@ -59,7 +59,7 @@ impl Writing {
         }
         let old = part.pages.partition_point(|page| *page <= self.old_size);
         let mut before = vec![0; old * PAGE_BYTES];
-        for (page, image) in part.pages.iter().zip(before.chunks_exact_mut(PAGE_BYTES)) {
+        for (page, image) in part.pages.iter().zip(before.as_chunks_mut::<PAGE_BYTES>().0) {
             overlay.read(*page, image)?;
         }
         if images_hash(&before) != part.before {
@@ -69,7 +69,7 @@ impl Writing {
         if images_hash(&after) != part.after {
             return Err(diverged(last, "the pages after the commit do not match"));
         }
-        for (page, image) in part.pages.iter().zip(after.chunks_exact(PAGE_BYTES)) {
+        for (page, image) in part.pages.iter().zip(after.as_chunks::<PAGE_BYTES>().0) {
             overlay.put(*page, image)?;
             self.newest_page = *page;
         }

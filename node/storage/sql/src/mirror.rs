@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
 
 pub(crate) use tracker::KeyValue;
@@ -77,8 +77,7 @@ impl Mirror {
             let mut insert = transaction.prepare(&insert)?;
             select(source, (name, table), &table.columns, Some(keys), |row| {
                 for index in 0..count {
-                    let value = ToSqlOutput::Borrowed(row.get_ref(index)?);
-                    insert.raw_bind_parameter(index + 1, value)?;
+                    insert.raw_bind_parameter(index + 1, row.get_ref(index)?)?;
                 }
                 Ok(insert.raw_execute().map(drop)?)
             })?;

@@ -9,6 +9,7 @@ mod copy;
 mod dialect;
 mod explain;
 mod extras;
+mod frozen;
 mod kind;
 mod limits;
 mod literals;
@@ -22,7 +23,6 @@ mod tokens;
 
 use std::time::Duration;
 
-use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::parser::{Parser, ParserError, ParserOptions};
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
@@ -113,10 +113,16 @@ fn parse_tokens(
     }
     let mut tokens = cursor.into_rest();
     limits::check(&tokens)?;
+    frozen::check_bare_select(&tokens)?;
     let extras = Extras::take(&mut tokens, text, positions)?;
     rewrite::prepare(&mut tokens);
     let writes = kind::writes(&tokens);
-    let ast = parse_ast(tokens, positions)?;
+    let has_table = tokens.iter().skip(1).any(|it| tokens::is_keyword(&it.token, "table"));
+    let mut ast = parse_ast(tokens, positions)?;
+    frozen::check(&ast)?;
+    if has_table {
+        frozen::expand_table_queries(&mut ast);
+    }
     let kind = kind::classify(&ast, writes)?;
     let body = Body::Statement(Box::new(ast));
     Ok(Statement::with_extras(own_text, kind, body, extras))
@@ -135,7 +141,8 @@ fn parse_ast(
     }
 }
 
-fn parser(tokens: Vec<TokenWithSpan>) -> Parser<'static> {
+fn parser(mut tokens: Vec<TokenWithSpan>) -> Parser<'static> {
+    frozen::unreserve_first_columns(&mut tokens);
     Parser::new(&dialect::Postgres)
         .with_options(ParserOptions::new().with_unescape(true))
         .with_recursion_limit(MAXIMUM_DEPTH)
@@ -168,6 +175,11 @@ fn parse_all<T>(
         Token::EOF => Ok(parsed),
         _ => Err(positions.syntax_error_at(&parser.peek_token())),
     }
+}
+
+/// The error for a clause that sqlparser accepts and this dialect does not have.
+pub(crate) fn unexpected(word: &str) -> SqlError {
+    SqlError::new(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{word}\""))
 }
 
 /// The parser gives places as text at the end of its message.
@@ -209,7 +221,7 @@ fn syntax_error(
 }
 
 fn tokens_of(text: &str, positions: &Positions<'_>) -> Result<Vec<TokenWithSpan>, SqlError> {
-    let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location();
+    let tokens = Tokenizer::new(&dialect::Postgres, text).tokenize_with_location();
     tokens.map(|it| dialect::regroup_operators(it, positions)).map_err(|error| {
         let lower = error.message.to_ascii_lowercase();
         let what = if lower.contains("unterminated string") {

@@ -27,6 +27,14 @@ pub(crate) fn to_sql<T: Clone + Display + VisitMut>(tree: &T) -> String {
             let operand = std::mem::replace(&mut **expr, Expr::value(Value::Null));
             **expr = Expr::Nested(Box::new(operand));
         }
+        // Older releases ignore LEADING in `TRIM(LEADING s, 'x')`, but not in the form with FROM.
+        NodeMut::Expression(Expr::Trim {
+            trim_where: Some(_), trim_what, trim_characters, ..
+        }) => {
+            if let Some(characters) = trim_characters.take() {
+                *trim_what = characters.into_iter().next().map(Box::new);
+            }
+        }
         _ => {}
     });
     escaped.to_string()

@@ -76,6 +76,7 @@ pub(crate) fn has_expression(tree: &impl Visit, is_wanted: impl Fn(&Expr) -> boo
 
 /// A node that [`walk_mut`] can modify.
 pub(crate) enum NodeMut<'a> {
+    Query(&'a mut Query),
     FromItem(&'a mut TableFactor),
     Expression(&'a mut Expr),
     Identifier(&'a mut Ident),
@@ -86,6 +87,11 @@ struct WalkMut<'f>(&'f mut dyn FnMut(NodeMut<'_>));
 
 impl VisitorMut for WalkMut<'_> {
     type Break = ();
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        (self.0)(NodeMut::Query(query));
+        ControlFlow::Continue(())
+    }
 
     fn post_visit_table_factor(&mut self, item: &mut TableFactor) -> ControlFlow<()> {
         (self.0)(NodeMut::FromItem(item));

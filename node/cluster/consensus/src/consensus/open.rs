@@ -122,7 +122,6 @@ impl Consensus {
         let membership = membership.await.map_err(|error| failed(error.to_string()))?;
         let returning = Returning::new(log.was_dropped());
         let may_campaign = !returning.is_true();
-        raft.runtime_config().elect(may_campaign);
         let reports = |metrics: &RaftMetrics<Types>| {
             *metrics.membership_config.membership() == membership || metrics.running_state.is_err()
         };

@@ -75,3 +75,29 @@ fn the_store_passes_the_suite_on_one_thread_too() {
         Suite::test_all(Builder { driver }).await.unwrap();
     });
 }
+
+#[tokio::test]
+async fn entries_that_wait_for_the_state_machine_use_bounded_memory() {
+    use futures_util::TryStreamExt as _;
+
+    let driver = Driver::Task { delay: Duration::ZERO };
+    let (_dir, mut log, _) = Builder { driver }.build().await.unwrap();
+    let proposal = |index: u64| entry::proposal(&index.to_be_bytes().repeat(7_500));
+    for index in 0..200 {
+        let entries = vec![LogEntry { index, header: 1, payload: proposal(index).0 }];
+        log.write(vec![Write::Append { entries }]).await.unwrap();
+    }
+    // The second round shows that applying frees the budget.
+    for _ in 0..2 {
+        let entries: Vec<_> = log.entries_stream(0..200).await.try_collect().await.unwrap();
+        assert_eq!(entries.len(), 200);
+        let mut bytes = 0;
+        for RaftEntry { log_id, payload } in entries {
+            let openraft::EntryPayload::Normal(payload) = payload else { panic!("{payload:?}") };
+            bytes += payload.0.len();
+            let complete = log.prefetch().take(&log, log_id.index, payload).await.unwrap();
+            assert_eq!(complete, proposal(log_id.index));
+        }
+        assert!((7 << 20..=8 << 20).contains(&bytes), "{bytes}");
+    }
+}

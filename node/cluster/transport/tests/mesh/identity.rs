@@ -119,6 +119,7 @@ impl rustls::client::danger::ServerCertVerifier for TrustAll {
 
 /// A client of our own making: any ALPN, and a certificate or none.
 fn stranger(alpn: &[u8], identity: Option<&NodeIdentity>) -> quinn::Endpoint {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
     let crypto = rustls::crypto::ring::default_provider();
     let builder = rustls::ClientConfig::builder_with_provider(Arc::new(crypto.clone()))
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -155,6 +155,7 @@ impl Listener {
     /// Built for each connection, since the node renews its certificate.
     fn acceptor(&self) -> Result<TlsAcceptor, rustls::Error> {
         let (chain, key) = self.remote.backend.certificate();
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?

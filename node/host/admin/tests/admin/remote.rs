@@ -20,6 +20,7 @@ use crate::wire::{Answered, PATIENCE, exchange, over_unix, until};
 async fn connect(node: &RemoteNode) -> TlsStream<TcpStream> {
     let mut roots = RootCertStore::empty();
     roots.add(node.operators.ca.clone()).unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -42,7 +42,7 @@ async fn mail(tls: MailTls, stage: Delivered, replies: &[(&str, &str)]) -> (Stri
         tls,
         from: "rung@shop.test".to_owned(),
         to: vec!["a@shop.test".to_owned(), "b@shop.test".to_owned()],
-        login: Some(login).filter(|_| tls != MailTls::None),
+        login: (tls != MailTls::None).then_some(login),
     }));
     tokio::join!(attempt(&endpoint, stage, &server), server.smtp(tls == MailTls::Implicit, replies))
 }

@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn a_store_that_lost_its_newest_objects_is_not_taken_for_idle() {
         let (a, b) = (store(StoreKind::Database, "a"), store(StoreKind::Files, "b"));
-        let stores = [(&a, vec![0..=5000]), (&b, vec![0..=9000])];
+        let stores = [(&a, 0..=5000), (&b, 0..=9000)].map(|(it, range)| (it, vec![range]));
         let watermarks = [("a".to_owned(), Watermark { point_ms: 6000, complete_ms: 9000 })].into();
         assert!(choose(&stores, &watermarks, None).points.into_values().eq([5000; 2]));
         for (at_ms, losses) in [(None, 1), (Some(5001), 1), (Some(5000), 0)] {

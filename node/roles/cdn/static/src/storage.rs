@@ -118,7 +118,7 @@ impl Storage {
         let (hash, length) = (blake3::hash(&bytes), bytes.len() as u64);
         let take = |free: u64| free.checked_sub(length);
         if length > MAX_MEMORY_VARIANT_BYTES
-            || self.budget.free.fetch_update(Relaxed, Relaxed, take).is_err()
+            || self.budget.free.try_update(Relaxed, Relaxed, take).is_err()
         {
             return Ok(Stored { content: self.append(&mut &bytes[..])?, hash });
         }

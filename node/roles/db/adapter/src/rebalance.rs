@@ -194,7 +194,7 @@ impl Rebalancer {
         let mut pause = None;
         if let given @ 1.. = keeper.take_given() {
             (self.given, self.compactor) = (self.given + given, Compactor::default());
-            pause = Some(self.pace.record(at.elapsed())).filter(|_| kept.is_ok());
+            pause = kept.is_ok().then_some(self.pace.record(at.elapsed()));
         }
         // A report wakes the reconcile loops of every node. Statements find moved rows without it.
         if kept.as_ref().is_ok_and(|it| it.misplaced > 0) && self.reported_at.elapsed() < POLL {

@@ -236,7 +236,7 @@ fn a_backup_has_no_row_that_refers_to_a_missing_reference_row() {
         }
         let mut after = export("after");
         before[1..].swap_with_slice(&mut after[1..]);
-        let results = [before, after].map(|files| join_shards(&files[0], &files));
+        let results = [join_shards(&before[0], &before), join_shards(&after[0], &after)];
         assert_eq!(results.each_ref(), expected, "{writes:?}");
     }
 }

@@ -200,7 +200,7 @@ fn a_copy_to_several_shards_is_the_only_statement_of_its_transaction() {
 fn fail_commits(sharded: &Sharded, times: usize) {
     let (left, cancel) = (Arc::new(AtomicUsize::new(times)), Cancel::new());
     let is_refused =
-        move || left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok();
+        move || left.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok();
     let install = sharded.shard(1).alone(PATIENCE, &cancel, |executor| {
         executor.connection_mut().commit_hook(Some(is_refused)).unwrap();
     });

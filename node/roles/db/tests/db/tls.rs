@@ -57,6 +57,7 @@ type Encrypted = StreamOwned<ClientConnection, TcpStream>;
 fn encrypt(stream: TcpStream, certificate: &CertificateDer<'static>, alpn: &[&[u8]]) -> Encrypted {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

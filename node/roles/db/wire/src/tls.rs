@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ring::digest::{self, Algorithm, SHA256, SHA384, SHA512};
-use rustls::crypto::ring::default_provider;
 use rustls::server::NoServerSessionStorage;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
@@ -42,7 +41,9 @@ impl ServerTls {
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, TlsError> {
         let end_point = end_point(chain.first().ok_or(TlsError::NotX509)?)?;
-        let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;

@@ -9,10 +9,11 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, Request, RequestId, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyOpen, ReplyStatfs, ReplyWrite, Request, RequestId, SecurityContext, SetAttr, TimeOrNow,
+    WriteFlags,
 };
 use rung_bucket::Condition;
 
@@ -110,6 +111,8 @@ fn reply_changed(reply: ReplyAttr, mut stat: FileAttr) {
 impl Filesystem for Dispatcher {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.set_max_write(IO_BYTES);
+        // The parts of one direct write must arrive in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
         self.can_map_direct = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let required = InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS
@@ -137,18 +140,16 @@ impl Filesystem for Dispatcher {
     }
 
     fn setattr(
-        &self, _: &Request, ino: INodeNo, mode: Option<u32>, _uid: Option<u32>, _gid: Option<u32>,
-        size: Option<u64>, _: Option<TimeOrNow>, modified: Option<TimeOrNow>,
-        _: Option<SystemTime>, handle: Option<FileHandle>, _: Option<SystemTime>,
-        _: Option<SystemTime>, _: Option<SystemTime>, _: Option<BsdFileFlags>, _: bool,
+        &self, _: &Request, ino: INodeNo, changes: SetAttr, handle: Option<FileHandle>, _: bool,
         reply: ReplyAttr,
     ) {
-        let modified = modified.map(|time| match time {
+        let modified = changes.mtime.map(|time| match time {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => SystemTime::now(),
         });
         let writer = handle.map(|it| Handle(it.0)).filter(|it| it.is_writer());
-        let change = Change { mode, size, modified, writer };
+        let mode = changes.mode.map(|it| it.bits().into());
+        let change = Change { mode, size: changes.size, modified, writer };
         serve!(self, reply,
             |volume| volume.set_attributes(ino.0, change).await.and_then(|()| volume.stat(ino.0)),
             |stat| reply_changed(reply, stat));
@@ -159,8 +160,8 @@ impl Filesystem for Dispatcher {
     }
 
     fn mknod(
-        &self, _: &Request, _: INodeNo, _: &OsStr, _: u32, _: u32, _: u32, _: Owner,
-        reply: ReplyEntry,
+        &self, _: &Request, _: INodeNo, _: &OsStr, _: FileType, _: Mode, _: Mode, _: u32, _: Owner,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         reply.error(Errno::EPERM);
     }
@@ -170,17 +171,17 @@ impl Filesystem for Dispatcher {
     }
 
     fn mkdir(
-        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner,
-        reply: ReplyEntry,
+        &self, _: &Request, parent: INodeNo, name: &OsStr, mode: Mode, _: Mode, _: Owner,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
-        let name = name.to_owned();
+        let (name, mode) = (name.to_owned(), mode.bits().into());
         serve!(self, reply, |volume| volume.make_directory(parent.0, &name, mode).await,
             |ino| reply_entry(reply, &volume, ino));
     }
 
     fn symlink(
         &self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner,
-        reply: ReplyEntry,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         let (name, target) = (name.to_owned(), target.as_os_str().to_owned());
         serve!(self, reply, |volume| volume.make_link(parent.0, &name, &target).await,
@@ -213,10 +214,10 @@ impl Filesystem for Dispatcher {
     }
 
     fn create(
-        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32,
-        _: bool, _: Owner, reply: ReplyCreate,
+        &self, request: &Request, parent: INodeNo, name: &OsStr, mode: Mode, _: Mode,
+        flags: OpenFlags, _: bool, _: Owner, _: &[SecurityContext<'_>], reply: ReplyCreate,
     ) {
-        let name = name.to_owned();
+        let (name, mode, flags) = (name.to_owned(), mode.bits().into(), flags.0);
         let (handle, caching) = (self.new_handle(request, flags), self.caching(flags, 0));
         serve!(self, reply,
             |volume| volume.create(parent.0, &name, mode, flags, handle).await
@@ -284,17 +285,17 @@ impl Filesystem for Dispatcher {
     }
 
     fn flock(
-        &self, request: &Request, ino: INodeNo, handle: FileHandle, _: LockOwner, kind: i32, _: u32,
-        may_wait: bool, reply: ReplyEmpty,
+        &self, request: &Request, ino: INodeNo, handle: FileHandle, _: LockOwner, kind: LockType,
+        _: u32, may_wait: bool, reply: ReplyEmpty,
     ) {
         let (id, ino, handle) = (request.request_id().0, ino.0, Handle(handle.0));
-        if kind == libc::F_UNLCK {
+        if kind == LockType::Unlock {
             let lock = self.volume.locks.begin_unlock(handle);
             self.spawn(|volume| async move { reply_empty(reply, volume.unlock(lock).await) });
         } else if self.is_stopped.load(Ordering::Relaxed) {
             reply.error(Errno::ENOTCONN);
         } else {
-            let is_exclusive = kind == libc::F_WRLCK;
+            let is_exclusive = kind == LockType::Write;
             let request = LockRequest { id, ino, handle, is_exclusive, may_wait };
             self.volume.locks.register(id);
             self.spawn(|volume| async move { reply_empty(reply, volume.lock_file(request).await) });
@@ -342,7 +343,7 @@ impl Filesystem for Dispatcher {
     }
 
     fn getlk(
-        &self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, _: u64, _: u64, _: i32, _: u32,
+        &self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, _: u64, _: u64, _: LockType,
         reply: ReplyLock,
     ) {
         reply.error(Errno::ENOLCK);
@@ -350,10 +351,10 @@ impl Filesystem for Dispatcher {
 
     /// A byte-range lock would not exclude other mounts, and a database would be corrupted.
     fn setlk(
-        &self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, _: u64, _: u64, kind: i32,
+        &self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, _: u64, _: u64, kind: LockType,
         _: u32, _: bool, reply: ReplyEmpty,
     ) {
-        reply_empty(reply, if kind == libc::F_UNLCK { Ok(()) } else { Err(Errno::ENOLCK) });
+        reply_empty(reply, if kind == LockType::Unlock { Ok(()) } else { Err(Errno::ENOLCK) });
     }
 
     /// Python calls `isatty` for every file that it opens.

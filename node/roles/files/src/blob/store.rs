@@ -167,7 +167,7 @@ impl BlobStore {
         let available = self.disk.measure(&self.dir)?.saturating_sub(self.disk.keep_free);
         let reserve =
             |reserved: u64| (reserved.checked_add(needed)? <= available).then(|| reserved + bytes);
-        self.disk.reserved.fetch_update(Relaxed, Relaxed, reserve).map(drop).map_err(|_| {
+        self.disk.reserved.try_update(Relaxed, Relaxed, reserve).map(drop).map_err(|_| {
             self.refused.fetch_or(needed > available, Relaxed);
             io::Error::new(ErrorKind::StorageFull, "the disk has too little free space")
         })

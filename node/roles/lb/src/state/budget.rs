@@ -39,7 +39,7 @@ impl RetryBudget {
             self.balance.fetch_max(FLOOR, Relaxed);
         }
         self.balance
-            .fetch_update(Relaxed, Relaxed, |balance| (balance >= COST).then_some(balance - COST))
+            .try_update(Relaxed, Relaxed, |balance| (balance >= COST).then_some(balance - COST))
             .is_ok()
     }
 }

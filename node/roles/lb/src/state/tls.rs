@@ -112,6 +112,7 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
 fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }

@@ -57,6 +57,7 @@ impl Secure {
     }
 
     async fn handshake(&self, stream: TcpStream, name: &str, alpn: &[u8]) -> TlsStream<TcpStream> {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds quickly")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

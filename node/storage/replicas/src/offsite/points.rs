@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(planned(&store, Some(200)), (200, vec![0]));
         assert_eq!(planned(&store, Some(400)), (400, vec![0, 1]));
         assert_eq!(planned(&store, None), (900, vec![0]));
-        assert_eq!(store.ranges(), [100..=900]);
+        assert_eq!(store.ranges(), std::slice::from_ref(&(100..=900)));
     }
 
     #[test]

@@ -16,7 +16,9 @@ impl Analyzer<'_> {
         let plain = delete.tables.is_empty()
             && delete.order_by.is_empty()
             && delete.limit.is_none()
-            && delete.output.is_none();
+            && delete.output.is_none()
+            && delete.on_cluster.is_none()
+            && delete.settings.is_none();
         let FromTable::WithFromKeyword(tables) = &delete.from else { return Err(syntax()) };
         let [item] = tables.as_slice() else { return Err(syntax()) };
         if !plain || !item.joins.is_empty() {

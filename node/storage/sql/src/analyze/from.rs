@@ -102,7 +102,8 @@ impl Analyzer<'_> {
                 shared
             }
             JoinConstraint::Natural => shared_names(&left.relations, &right.relations),
-            _ => Vec::new(),
+            JoinConstraint::UsingAlias(..) => return Err(crate::parse::unexpected("AS")),
+            JoinConstraint::On(_) | JoinConstraint::None => Vec::new(),
         };
         let (mut left_relations, mut right_relations) = (left.relations, right.relations);
         if left_null {

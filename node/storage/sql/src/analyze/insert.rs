@@ -208,7 +208,11 @@ impl Analyzer<'_> {
                 Some(arbiter) => self.unique_index(arbiter, relation)?,
                 None => String::new(),
             },
-            Some(ConflictTarget::Columns(columns)) => {
+            // `Extras` has taken the first target's condition, so this is a second one.
+            Some(ConflictTarget::Columns { predicate: Some(_), .. }) => {
+                return Err(crate::parse::unexpected("WHERE"));
+            }
+            Some(ConflictTarget::Columns { columns, predicate: None }) => {
                 conflict_target(&columns.iter().map(folded).collect::<Vec<_>>(), relation)?
             }
             Some(ConflictTarget::OnConstraint(constraint)) => {
@@ -560,6 +564,9 @@ fn check_plain(insert: &Insert) -> Result<(), SqlError> {
     let plain = insert.or.is_none()
         && !insert.ignore
         && !insert.overwrite
+        && !insert.by_name
+        // `Extras` has taken the first OVERRIDING clause.
+        && insert.overriding.is_none()
         && insert.assignments.is_empty()
         && insert.partitioned.is_none()
         && insert.after_columns.is_empty()

@@ -191,7 +191,7 @@ impl Analyzer<'_> {
                 self.combined(left, operator, right)
             }
             SetExpr::Table(table) => {
-                let name = table.table_name.clone().unwrap_or_default();
+                let name = table.table_name.as_ref().map(crate::print::to_sql).unwrap_or_default();
                 let query = crate::parse::parse_query(&format!("SELECT * FROM {name}"))?;
                 let text = self.query(&query, parent)?;
                 let columns = finished_outputs(&text);

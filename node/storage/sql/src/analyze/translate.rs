@@ -1,6 +1,8 @@
 //! Expressions.
 
-use sqlparser::ast::{CaseWhen, CastKind, Expr, Interval, TypedString, UnaryOperator, Value};
+use sqlparser::ast::{
+    CaseWhen, CastKind, Expr, InTarget, Interval, TypedString, UnaryOperator, Value,
+};
 
 use super::Analyzer;
 use super::casts::{Conversion, common_type};
@@ -56,8 +58,10 @@ impl Analyzer<'_> {
             Expr::Between { expr, negated, low, high } => {
                 self.between(expr, low, high, *negated, scope)
             }
-            Expr::InList { expr, list, negated } => self.in_list(expr, list, *negated, scope),
-            Expr::InSubquery { expr, subquery, negated } => {
+            Expr::In { expr, target: InTarget::List(list), negated, global: false } => {
+                self.in_list(expr, list, *negated, scope)
+            }
+            Expr::In { expr, target: InTarget::Subquery(subquery), negated, global: false } => {
                 self.in_subquery(expr, subquery, *negated, scope)
             }
             Expr::Exists { subquery, negated } => self.exists(subquery, *negated, scope),

@@ -2,6 +2,7 @@
 
 use sqlparser::ast::{
     ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, ObjectName, TimezoneInfo,
+    TypeModifier,
 };
 
 use crate::{PgType, SqlError, SqlState, TypeUse};
@@ -64,7 +65,7 @@ fn array(element: TypeUse) -> Result<TypeUse, SqlError> {
 fn custom(
     data_type: &DataType,
     name: &ObjectName,
-    modifiers: &[String],
+    modifiers: &[TypeModifier],
 ) -> Result<TypeUse, SqlError> {
     let mut parts = Vec::new();
     for part in &name.0 {
@@ -95,7 +96,12 @@ fn custom(
     let base = named(last).ok_or_else(|| unknown(&data_type.to_string()))?;
     let modifier = match (&base, modifiers) {
         (_, []) => -1,
-        (PgType::Varchar | PgType::Char, [length]) => length.parse::<i32>().map_or(-1, |n| n + 4),
+        (PgType::Varchar | PgType::Char, [length]) => match length {
+            TypeModifier::Number(text, _) | TypeModifier::String(text) => {
+                text.parse::<i32>().map_or(-1, |n| n + 4)
+            }
+            TypeModifier::Identifier(_) => -1,
+        },
         _ => return Err(unknown(&data_type.to_string())),
     };
     let element = TypeUse { base, modifier };

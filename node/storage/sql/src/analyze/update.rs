@@ -17,6 +17,8 @@ impl Analyzer<'_> {
             && update.order_by.is_empty()
             && update.limit.is_none()
             && update.output.is_none()
+            && update.on_cluster.is_none()
+            && update.settings.is_none()
             && update.table.joins.is_empty();
         if !plain {
             return Err(SqlError::new(SqlState::SYNTAX_ERROR, "syntax error in UPDATE"));

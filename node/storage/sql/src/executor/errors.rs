@@ -107,7 +107,7 @@ pub(super) fn violation<'c>(
     let rusqlite::Error::SqliteFailure(failure, _) = error else { return None };
     let message = message_of(error);
     let subject = message.split_once(": ").map_or("", |(_, subject)| subject);
-    match failure.extended_code {
+    match failure.extended_code.get() {
         ffi::SQLITE_CONSTRAINT_UNIQUE
         | ffi::SQLITE_CONSTRAINT_PRIMARYKEY
         | ffi::SQLITE_CONSTRAINT_ROWID => unique(subject, catalog),

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::ffi::{CStr, c_int};
+use std::panic::RefUnwindSafe;
 
 use rusqlite::types::Value;
 use rusqlite::vtab::{
@@ -17,7 +18,7 @@ use crate::{SharedContext, SqlError, SqlState};
 
 /// Makes all functions that give rows known to a connection.
 pub(super) fn register(connection: &Connection, session: &SharedContext) -> rusqlite::Result<()> {
-    const MODULE: Module<'_, Table> = Module::eponymous_only_module();
+    const MODULE: Module<Table> = Module::eponymous_only_module();
     for function in TABLES {
         let source = Source { function, session: session.clone() };
         connection.create_module(function.name, &MODULE, Some(source))?;
@@ -31,6 +32,9 @@ struct Source {
     session: SharedContext,
 }
 
+// Its locks are not poisoned by a panic, which only fails the statement.
+impl RefUnwindSafe for Source {}
+
 #[repr(C)]
 struct Table {
     /// SQLite's part, which must come first.
@@ -38,22 +42,25 @@ struct Table {
     source: Source,
 }
 
+// SAFETY: only SQLite uses the pointers in `base`, on the thread that has the connection.
+unsafe impl Send for Table {}
+
 fn error(message: &str) -> rusqlite::Error {
     raise_in_module(&SqlError::new(SqlState::INTERNAL, message))
 }
 
 // SAFETY: `Table` is `repr(C)` and begins with the `sqlite3_vtab` that SQLite uses.
-unsafe impl<'vtab> VTab<'vtab> for Table {
+unsafe impl VTab for Table {
     type Aux = Source;
-    type Cursor = Cursor;
+    type Cursor<'a> = Cursor;
 
     fn connect(
         db: &mut VTabConnection,
         aux: Option<&Source>,
-        _module_name: &[u8],
-        _database_name: &[u8],
-        _table_name: &[u8],
-        _args: &[&[u8]],
+        _module_name: &str,
+        _database_name: &str,
+        _table_name: &str,
+        _args: &[&str],
     ) -> rusqlite::Result<(Cow<'static, CStr>, Self)> {
         let source = aux.ok_or_else(|| error("a table function has no source"))?.clone();
         db.config(VTabConfig::Innocuous)?;
@@ -88,7 +95,7 @@ unsafe impl<'vtab> VTab<'vtab> for Table {
         Ok(true)
     }
 
-    fn open(&'vtab mut self) -> rusqlite::Result<Cursor> {
+    fn open(&self) -> rusqlite::Result<Cursor> {
         Ok(Cursor {
             base: ffi::sqlite3_vtab_cursor::default(),
             source: self.source.clone(),
@@ -115,7 +122,7 @@ struct Cursor {
 // SAFETY: `Cursor` is `repr(C)` and begins with the `sqlite3_vtab_cursor` that SQLite
 // uses.
 unsafe impl VTabCursor for Cursor {
-    fn filter(&mut self, _: c_int, _: Option<&str>, args: &Filters<'_>) -> rusqlite::Result<()> {
+    fn filter(&mut self, _: c_int, _: Option<&CStr>, args: &Filters<'_>) -> rusqlite::Result<()> {
         self.arguments =
             args.iter().map(|argument| Value::try_from(argument).unwrap_or(Value::Null)).collect();
         self.number = 0;

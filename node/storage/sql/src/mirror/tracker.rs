@@ -5,7 +5,7 @@ use std::ffi::c_int;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Connection, ToSql};
 
 use super::MirrorError;
@@ -50,8 +50,8 @@ impl KeyValue {
 }
 
 impl ToSql for KeyValue {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(self.get()))
+    fn to_sql(&self, target: Assign) -> rusqlite::Result<()> {
+        self.get().to_sql(target)
     }
 }
 

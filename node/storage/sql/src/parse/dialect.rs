@@ -13,7 +13,13 @@ const BASE: PostgreSqlDialect = PostgreSqlDialect {};
 #[derive(Debug)]
 pub(super) struct Postgres;
 
-/// Delegates methods to [`BASE`]. The lists must contain all that it overrides.
+/// Delegates methods to [`BASE`]. The lists contain all that it overrides, except what would
+/// change this frozen dialect, in which stored views and defaults are parsed again:
+///
+/// - New syntax: table inheritance markers, column `OPTIONS`, options without a value, partitions,
+///   groups, `0x` integers, typed strings of custom types, comparisons in `BETWEEN`.
+/// - Stricter rules for string aliases, interval units and `CREATE ROLE`.
+/// - `COPY` data within the query string, which would swallow the statements that follow.
 macro_rules! inherit {
     ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
         $(fn $name(&self, $($argument: $type),*) -> $result { BASE.$name($($argument),*) })*
@@ -26,6 +32,8 @@ impl Dialect for Postgres {
         dialect() -> std::any::TypeId;
         is_identifier_start(character: char) -> bool;
         is_identifier_part(character: char) -> bool;
+        is_delimited_identifier_start(character: char) -> bool;
+        is_custom_operator_part(character: char) -> bool;
         is_reserved_for_identifier(keyword: Keyword) -> bool;
         is_table_alias(keyword: &Keyword, parser: &mut Parser<'_>) -> bool;
         prec_value(precedence: Precedence) -> u8;
@@ -44,7 +52,19 @@ impl Dialect for Postgres {
         supports_notnull_operator supports_interval_options supports_insert_table_alias
         supports_create_table_like_parenthesized supports_select_wildcard_with_alias
         supports_comma_separated_trim supports_xml_expressions supports_aliased_function_args
-        supports_comment_optimizer_hint
+        supports_comment_optimizer_hint supports_cte_materialization
+        supports_add_column_if_not_exists supports_tilde_like_match_operator
+        supports_named_fn_args_with_assignment_operator
+    }
+
+    /// A stored view may have `VALUE` for `VALUES`.
+    fn supports_singular_value_keyword(&self) -> bool {
+        true
+    }
+
+    /// A stored view may name a table with a reserved word, such as `limit`, without quotes.
+    fn is_table_factor(&self, _: &Keyword, _: &mut Parser<'_>) -> bool {
+        true
     }
 
     /// A sign binds more tightly than `^`, and other prefix operators less tightly than `+`.

@@ -399,6 +399,9 @@ fn alter_column(
             let generated_as = generated_as.unwrap_or(sqlparser::ast::GeneratedAs::ByDefault);
             commands::add_identity(change, table, index, &generated_as, &options)?;
         }
+        AlterColumnOperation::GenericOptions { .. } => {
+            return Err(crate::parse::unexpected("OPTIONS"));
+        }
     }
     Ok(())
 }

@@ -74,7 +74,7 @@ fn refuse_clauses(statement: &CreateTable) -> Result<(), SqlError> {
         (statement.external || statement.location.is_some(), "an external table", "Use COPY."),
         (statement.or_replace, "CREATE OR REPLACE TABLE", "Use DROP TABLE IF EXISTS first."),
         (
-            statement.without_rowid || statement.strict,
+            !statement.sqlite_table_options.options.is_empty(),
             "SQLite's table options",
             "Omit them: the database chooses how rows are stored.",
         ),

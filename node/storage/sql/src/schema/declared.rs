@@ -58,7 +58,9 @@ impl Declared {
 impl Parameters {
     pub(super) fn set_all(&mut self, options: &[SqlOption]) {
         for option in options {
-            if let SqlOption::KeyValue { key, value } = option {
+            if let SqlOption::KeyValue { key, value } = option
+                && let Some(key) = key.0.last().and_then(|part| part.as_ident())
+            {
                 self.set(key, value);
             }
         }

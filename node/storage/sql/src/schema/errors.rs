@@ -10,7 +10,7 @@ use crate::{Relation, SqlError, SqlState};
 pub(super) fn of_rows(error: rusqlite::Error, table: &Relation) -> SqlError {
     let text = error.to_string();
     let named = |prefix: &str| text.split_once(prefix).map(|(_, rest)| rest.trim().to_owned());
-    match error.sqlite_error().map(|error| error.extended_code) {
+    match error.sqlite_error().map(|error| error.extended_code.get()) {
         Some(ffi::SQLITE_CONSTRAINT_NOTNULL) => {
             let place = named("NOT NULL constraint failed:").unwrap_or_default();
             let column = place.rsplit('.').next().unwrap_or_default();
@@ -29,7 +29,7 @@ pub(super) fn of_rows(error: rusqlite::Error, table: &Relation) -> SqlError {
 
 /// An error while a unique index was made.
 pub(super) fn of_new_index(error: rusqlite::Error, index: &str) -> SqlError {
-    match error.sqlite_error().map(|error| error.extended_code) {
+    match error.sqlite_error().map(|error| error.extended_code.get()) {
         Some(ffi::SQLITE_CONSTRAINT_UNIQUE) => not_unique(index),
         _ => recognised(error),
     }

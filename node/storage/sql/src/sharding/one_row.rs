@@ -2,7 +2,8 @@
 //! is, only its shard key says: it is written back with the others, or has to be asked for.
 
 use sqlparser::ast::{
-    self, AssignmentTarget, BinaryOperator, Expr, FromTable, ObjectName, SetExpr, TableFactor,
+    self, AssignmentTarget, BinaryOperator, Expr, FromTable, InTarget, ObjectName, SetExpr,
+    TableFactor,
 };
 
 use super::constants::Constants;
@@ -185,7 +186,11 @@ fn equal<'a>(condition: &'a Expr, column: &str) -> &'a [Expr] {
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(right) => {
             std::slice::from_ref(left)
         }
-        Expr::InList { expr, list, negated: false } if is_column(expr) => list,
+        Expr::In { expr, target: InTarget::List(list), negated: false, global: false }
+            if is_column(expr) =>
+        {
+            list
+        }
         _ => &[],
     }
 }

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_int};
-use std::marker::PhantomData;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use rusqlite::types::{Value, ValueRef};
@@ -39,6 +39,9 @@ struct Source {
     system: System,
 }
 
+// Its locks are not poisoned by a panic, which only fails the statement.
+impl RefUnwindSafe for Source {}
+
 #[repr(C)]
 struct SystemTable {
     /// SQLite's part, which must be the first.
@@ -47,18 +50,21 @@ struct SystemTable {
     system: System,
 }
 
+// SAFETY: only SQLite uses the pointers in `base`, on the thread that has the connection.
+unsafe impl Send for SystemTable {}
+
 // SAFETY: the structure is `repr(C)` and begins with `sqlite3_vtab`.
-unsafe impl<'table> VTab<'table> for SystemTable {
+unsafe impl VTab for SystemTable {
     type Aux = Source;
-    type Cursor = SystemCursor<'table>;
+    type Cursor<'a> = SystemCursor;
 
     fn connect(
         connection: &mut VTabConnection,
         source: Option<&Source>,
-        _module_name: &[u8],
-        _database_name: &[u8],
-        _table_name: &[u8],
-        _arguments: &[&[u8]],
+        _module_name: &str,
+        _database_name: &str,
+        _table_name: &str,
+        _arguments: &[&str],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         let Some(source) = source else {
             return Err(Error::ModuleError("a system relation has no source".to_owned()));
@@ -97,14 +103,13 @@ unsafe impl<'table> VTab<'table> for SystemTable {
         Ok(true)
     }
 
-    fn open(&'table mut self) -> Result<SystemCursor<'table>> {
+    fn open(&self) -> Result<SystemCursor> {
         let table = contents::table(&self.relation, &self.system);
         Ok(SystemCursor {
             base: ffi::sqlite3_vtab_cursor::default(),
             table,
             wanted: Vec::new(),
             next: 0,
-            of: PhantomData,
         })
     }
 }
@@ -119,22 +124,21 @@ fn declaration(relation: &Relation) -> Result<CString> {
 }
 
 #[repr(C)]
-struct SystemCursor<'table> {
+struct SystemCursor {
     /// SQLite's part, which must be the first.
     base: ffi::sqlite3_vtab_cursor,
     table: Arc<Table>,
     /// Numbers of the rows to be given.
     wanted: Vec<usize>,
     next: usize,
-    of: PhantomData<&'table SystemTable>,
 }
 
 // SAFETY: the structure is `repr(C)` and begins with `sqlite3_vtab_cursor`.
-unsafe impl VTabCursor for SystemCursor<'_> {
+unsafe impl VTabCursor for SystemCursor {
     fn filter(
         &mut self,
         column: c_int,
-        _plan: Option<&str>,
+        _plan: Option<&CStr>,
         arguments: &Filters<'_>,
     ) -> Result<()> {
         self.next = 0;

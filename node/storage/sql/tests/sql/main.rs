@@ -3,7 +3,7 @@
 //! Each file in `cases` is a session: statements on lines that begin with `> `, then
 //! the answer: names of columns, rows, the command tag or the error. Nulls are
 //! written NULL. The answers were taken from PostgreSQL 15, except for those in
-//! `differences.txt`, which say what this database does not do.
+//! `differences.txt` and `grammar.txt`, which say what this database does not do.
 
 // Errors are as large as what they tell; these are tests.
 #![allow(clippy::result_large_err)]
@@ -71,4 +71,5 @@ cases! {
     regular_expressions_choose_the_match_of_postgresql "patterns.txt";
     rows_survive_added_and_dropped_columns "columns.txt";
     the_range_of_a_like_prefix_changes_no_result "prefixes.txt";
+    parser_upgrades_do_not_change_the_dialect "grammar.txt";
 }

@@ -101,7 +101,7 @@ fn nesting_without_end_is_an_error() {
     let deep = [
         format!("SELECT {}1{}", "(".repeat(5_000), ")".repeat(5_000)),
         format!("SELECT {}", vec!["1"; 20_000].join("+")),
-        format!("SELECT {}1", "-".to_owned() + &"- ".repeat(5_000)),
+        format!("SELECT {}1", "- ".repeat(5_000)),
         format!("SELECT {}1", "NOT ".repeat(5_000)),
         format!("SELECT 1{}", "::int".repeat(20_000)),
         format!("SELECT 1{}", " IS NULL".repeat(20_000)),

@@ -97,7 +97,7 @@ pub(crate) struct Slot {
 impl Slot {
     pub fn take(instance: &Arc<Instance>) -> Option<Self> {
         let (slots, limit) = (&instance.slots, instance.slots.limit());
-        slots.used.fetch_update(SeqCst, SeqCst, |used| (used < limit).then_some(used + 1)).ok()?;
+        slots.used.try_update(SeqCst, SeqCst, |used| (used < limit).then_some(used + 1)).ok()?;
         Some(Self { instance: Arc::clone(instance), grant: Grant::default(), number: None })
     }
 

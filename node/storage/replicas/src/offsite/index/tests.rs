@@ -40,7 +40,7 @@ fn a_point_needs_the_newest_base_before_it_and_the_entries_up_to_it() {
     assert_eq!(names(&shard.plan(120).unwrap()), files[..2]);
     assert_eq!(names(&shard.plan(250).unwrap()), files[2..4]);
     assert_eq!(names(&shard.plan(u64::MAX).unwrap()), files[2..5]);
-    assert_eq!(shard.ranges(), [100..=500]);
+    assert_eq!(shard.ranges(), std::slice::from_ref(&(100..=500)));
     let expired: Vec<_> = shard.expired(160).iter().map(|file| file.name.clone()).collect();
     assert_eq!(expired, files[..2]);
     assert!(shard.expired(149).is_empty());

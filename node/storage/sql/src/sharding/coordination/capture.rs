@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::functions::{Context as Call, FunctionFlags};
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Connection, Params, ToSql};
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +53,8 @@ impl Datum {
 }
 
 impl ToSql for Datum {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok(ToSqlOutput::Borrowed(self.value()))
+    fn to_sql(&self, target: Assign) -> rusqlite::Result<()> {
+        self.value().to_sql(target)
     }
 }
 

@@ -91,7 +91,7 @@ impl UniqueKey {
             Some(ConflictTarget::OnConstraint(name)) => {
                 return last_name(name).is_some_and(|name| name == self.name);
             }
-            Some(ConflictTarget::Columns(names)) => {
+            Some(ConflictTarget::Columns { columns: names, .. }) => {
                 names.iter().map(|name| quoted(&ident(name))).collect()
             }
             None => match &written.statement.extras().arbiter {

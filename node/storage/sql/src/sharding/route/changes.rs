@@ -138,8 +138,8 @@ impl<'c> Builder<'_, 'c> {
                 conflict_target,
                 action: OnConflictAction::DoUpdate(update),
             })) => assigns_key(&update.assignments, table, &key, |column, value| {
-                let is_arbiter = matches!(conflict_target, Some(ConflictTarget::Columns(names))
-                    if names.iter().any(|name| folded(name) == column.name));
+                let is_arbiter = matches!(conflict_target, Some(ConflictTarget::Columns { columns, .. })
+                    if columns.iter().any(|name| folded(name) == column.name));
                 is_arbiter && scope.field(value).is_some_and(|it| it.is_named(&column.name))
             }),
             _ => false,

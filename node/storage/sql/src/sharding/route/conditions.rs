@@ -1,6 +1,6 @@
 //! The facts that follow from a WHERE or ON clause.
 
-use sqlparser::ast::{self, BinaryOperator, Expr, Query};
+use sqlparser::ast::{self, BinaryOperator, Expr, InTarget, Query};
 
 use super::facts::{Condition, Fact, Node};
 use super::queries::Builder;
@@ -27,7 +27,12 @@ impl<'c> Builder<'_, 'c> {
                     condition.facts.extend_from_slice(&node.guarantees);
                     condition.subqueries.push(node);
                 }
-                Expr::InSubquery { expr, subquery, negated: false } => {
+                Expr::In {
+                    expr,
+                    target: InTarget::Subquery(subquery),
+                    negated: false,
+                    global: false,
+                } => {
                     self.subqueries(expr, Some(scope), &mut condition.subqueries)?;
                     let rows = self.query(subquery, Some(scope))?;
                     let pairs = compared_fields(expr, &rows.fields, scope).into_iter();
@@ -78,7 +83,9 @@ impl<'c> Builder<'_, 'c> {
                     (None, field) => (field?, std::slice::from_ref(&**left)),
                 }
             }
-            Expr::InList { expr, list, negated: false } => (scope.field(expr)?, &list[..]),
+            Expr::In { expr, target: InTarget::List(list), negated: false, global: false } => {
+                (scope.field(expr)?, &list[..])
+            }
             _ => return None,
         };
         let base = field.base.as_ref().filter(|_| field.family().is_some())?;
@@ -120,7 +127,7 @@ fn comparison(conjunct: &Expr, scope: &Scope<'_, '_>) -> Option<Fact> {
                 None => (scope.field(right)?, format!("{mirrored} {}", constant_sql(left)?)),
             }
         }
-        Expr::InList { expr, list, negated: false } => {
+        Expr::In { expr, target: InTarget::List(list), negated: false, global: false } => {
             let list: Vec<String> = list.iter().map(constant_sql).collect::<Option<_>>()?;
             (scope.field(expr)?, format!("IN ({})", list.join(", ")))
         }

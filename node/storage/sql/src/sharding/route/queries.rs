@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use rusqlite::types::Value;
 use sqlparser::ast::{
-    self, Distinct, Expr, GroupByExpr, Query, Select, SelectItem, SelectItemQualifiedWildcardKind,
-    SetExpr, Visit,
+    self, Distinct, Expr, GroupByExpr, InTarget, Query, Select, SelectItem,
+    SelectItemQualifiedWildcardKind, SetExpr, Visit,
 };
 
 use super::facts::{Fact, Node, Variable, values_of};
@@ -274,7 +274,9 @@ impl<'b, 'c> Builder<'b, 'c> {
     ) -> Option<()> {
         let walked = own_expressions(tree, |expression| {
             let node = match expression {
-                Expr::InSubquery { expr, subquery, .. } => self.membership(expr, subquery, scope),
+                Expr::In { expr, target: InTarget::Subquery(subquery), .. } => {
+                    self.membership(expr, subquery, scope)
+                }
                 Expr::Subquery(subquery)
                 | Expr::Exists { subquery, .. }
                 | Expr::Function(ast::Function {

@@ -238,5 +238,6 @@ fn shared_names(
             Some(shared.collect())
         }
         JoinConstraint::On(_) | JoinConstraint::None => Some(Vec::new()),
+        JoinConstraint::UsingAlias(..) => None,
     }
 }

@@ -213,7 +213,7 @@ pub(super) mod tests {
     #[test]
     fn a_restore_takes_the_newest_base_and_only_the_wal_that_it_needs() {
         let chains = [with_failover()];
-        assert_eq!(ranges(&chains), [100..=600]);
+        assert_eq!(ranges(&chains), std::slice::from_ref(&(100..=600)));
         let early = restore(&chains, Some(150)).unwrap();
         assert_eq!((wal(&early), early.stop_ms), (vec![(1, 0, 10), (1, 10, 20)], Some(150)));
         let exact = restore(&chains, Some(400)).unwrap();

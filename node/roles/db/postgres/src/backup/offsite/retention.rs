@@ -100,7 +100,8 @@ mod tests {
         }
         let left = without(&chains, &expired(&chains, current.id, 1000));
         assert_eq!(left[2].archives.keys().copied().collect::<Vec<_>>(), [80, 95]);
-        assert_eq!((plan::ranges(&left), left[2].chunks.len()), (vec![80..=90], 2));
+        assert_eq!(plan::ranges(&left), std::slice::from_ref(&(80..=90)));
+        assert_eq!(left[2].chunks.len(), 2);
     }
 
     #[test]

@@ -170,10 +170,10 @@ impl Memory {
             return Err(Reason::Name);
         }
         let text = text.to_vec();
-        self.routing.approved = Some(version).filter(|_| in_transactions);
+        self.routing.approved = in_transactions.then_some(version);
         if only_prepares {
             self.routing.prepared =
-                Some((name.to_vec(), version)).filter(|_| !self.statements.contains_key(name));
+                (!self.statements.contains_key(name)).then(|| (name.to_vec(), version));
             return Err(Reason::NoQuery);
         }
         // Its columns cannot have changed since, and the client asks for them.
