@@ -6,6 +6,10 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType,
     Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
+use rcgen::{
+    CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair,
+    PKCS_ECDSA_P256_SHA256,
+};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -84,7 +88,9 @@ async fn attempt(
     start_challenges(&mut order, hooks).await?;
     let error = match order.poll_ready(&POLLING).await.map_err(AcmeError::from) {
         Ok(OrderStatus::Ready) => {
-            let key = order.finalize().await?;
+            let (key, request) = signing_request(names)
+                .map_err(|error| AcmeError::Protocol(format!("cannot create a key: {error}")))?;
+            order.finalize_csr(request.der()).await?;
             return Ok((order.url().to_owned(), key));
         }
         Ok(_) => AcmeError::Protocol("the order is invalid".to_owned()),
@@ -96,6 +102,14 @@ async fn attempt(
         Err(error) => return Err(error),
     };
     Err(failed_validation(&mut order, names).await.unwrap_or(error))
+}
+
+/// A new key in PEM, and its CSR. The library's default, P-384, makes TLS handshakes much slower.
+fn signing_request(names: &[String]) -> Result<(String, CertificateSigningRequest), rcgen::Error> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let mut parameters = CertificateParams::new(names)?;
+    parameters.distinguished_name = DistinguishedName::new();
+    Ok((key.serialize_pem(), parameters.serialize_request(&key)?))
 }
 
 async fn create(
@@ -170,4 +184,15 @@ async fn failed_validation(order: &mut Order, names: &[String]) -> Option<AcmeEr
 pub(crate) fn identifier_of(chain: &str) -> Option<CertificateIdentifier<'static>> {
     let leaf = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
     CertificateIdentifier::try_from(&leaf).ok().map(CertificateIdentifier::into_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_has_a_p256_key() {
+        let (key, _) = signing_request(&["shop.test".to_owned()]).unwrap();
+        assert_eq!(KeyPair::from_pem(&key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+    }
 }

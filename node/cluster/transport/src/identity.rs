@@ -139,8 +139,8 @@ impl KeyPair {
     /// # Errors
     /// When the system gives no randomness.
     pub fn generate() -> Result<Self, IdentityError> {
-        let inner =
-            rcgen::KeyPair::generate().map_err(|error| IdentityError::Key(error.to_string()))?;
+        let inner = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|error| IdentityError::Key(error.to_string()))?;
         Ok(Self { inner })
     }
 

@@ -118,8 +118,9 @@ fn finding(error: &FileError) -> Finding {
 }
 
 fn self_signed(domains: Vec<String>) -> Result<Certificate, rcgen::Error> {
-    let made = rcgen::generate_simple_self_signed(domains.clone())?;
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new(domains.clone())?.self_signed(&key)?;
+    let key = PrivateKeyDer::try_from(key.serialize_der())
         .map_err(|_| rcgen::Error::CouldNotParseKeyPair)?;
-    Ok(Certificate { domains, chain: vec![made.cert.der().clone()], key })
+    Ok(Certificate { domains, chain: vec![certificate.der().clone()], key })
 }
