@@ -85,7 +85,9 @@ impl Attempt<'_> {
             for release in app.releases.values_mut() {
                 release.implicit_stores.get_or_insert_with(|| existing.clone());
             }
-            self.put_app(app);
+            if self.machine.state.apps.get(&name) != Some(&app) {
+                self.put_app(app);
+            }
             self.settle_legacy_stores(&name);
         }
     }
