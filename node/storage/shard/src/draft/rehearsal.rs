@@ -18,6 +18,7 @@ use crate::turn::Turn;
 pub(crate) struct Rehearsal<R> {
     part: Part,
     outcome: fn(&R) -> Result<u64, Box<SqlError>>,
+    settled: R,
     expected: u64,
     tape: Tape,
 }
@@ -48,11 +49,18 @@ impl<R> Rehearsal<R> {
         let Ok(Tried::Done(result, done)) = with_sandbox(&snapshot.holder, run) else {
             return None;
         };
-        Some(Self { part, outcome, expected: outcome(&result).ok()?, tape: done.tape })
+        Some(Self {
+            part,
+            outcome,
+            expected: outcome(&result).ok()?,
+            settled: result,
+            tape: done.tape,
+        })
     }
 
     /// Runs the statement on the writer, with the rehearsal's random and sequence values. Only this
-    /// execution takes effect. Also returns whether it has the same outcome.
+    /// execution takes effect. If it has the same outcome, this returns the rehearsal's result, which
+    /// may leave early, and true.
     ///
     /// # Errors
     /// SQLite failed to manage a savepoint.
@@ -61,7 +69,7 @@ impl<R> Rehearsal<R> {
         executor: &mut Executor,
         mut work: impl FnMut(&mut Executor) -> R,
     ) -> rusqlite::Result<(R, Done, bool)> {
-        let Self { part, outcome, expected, tape } = self;
+        let Self { part, outcome, settled, expected, tape } = self;
         let has_values = !tape.is_empty();
         if has_values {
             executor.connection().execute_batch("SAVEPOINT rung_rehearsal")?;
@@ -73,7 +81,7 @@ impl<R> Rehearsal<R> {
             }
             if outcome(&result) == Ok(expected) {
                 executor.connection().execute_batch("RELEASE rung_rehearsal")?;
-                return Ok((result, done, true));
+                return Ok((settled, done, true));
             }
             // On another path, the statement may have used a recorded value for another purpose.
             executor
@@ -82,6 +90,6 @@ impl<R> Rehearsal<R> {
         }
         let (result, done) = Done::of(executor, Some(part), |it| it.recording(work));
         let is_same = !has_values && outcome(&result) == Ok(expected);
-        Ok((result, done, is_same))
+        Ok((if is_same { settled } else { result }, done, is_same))
     }
 }
