@@ -408,6 +408,8 @@ fn a_raise_of_the_format_changes_nothing_but_its_migrations() {
         expected.state.format = FORMAT;
         expected.state.index = raised.state.index;
         expected.state.events = raised.state.events.clone();
+        // A new format counts as a change of the zones.
+        expected.state.transfers.serial = raised.state.transfers.serial;
         assert_eq!(raised, expected, "RUNG_SEED={seed}");
     }
 }
