@@ -5,7 +5,8 @@ const { createRequire } = require("node:module");
 const load = createRequire(process.env.NODE_CLIENTS + "/");
 const Redis = load("ioredis");
 const { createClient, BasicClientSideCache } = load("redis");
-const { RedisStore } = load("connect-redis");
+// It is an ES module, which its package exports only to `import`.
+const { RedisStore } = load("./node_modules/connect-redis/dist/connect-redis.js");
 
 const URL_OF_CACHE = new URL(process.env.CACHE_URL);
 const { hostname: host, username, password } = URL_OF_CACHE;

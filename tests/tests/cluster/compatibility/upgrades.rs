@@ -278,7 +278,7 @@ fn the_latest_release_is_upgraded_node_by_node_with_every_store_in_use() {
 // test: slice, slow
 #[test]
 fn a_held_upgrade_is_undone_and_repeated_with_every_store_in_use() {
-    upgrade_with_every_store(FIFTH, 3);
+    upgrade_with_every_store(LATEST, 3);
 }
 
 /// The clients and checkers of `db-attack` and `queue-attack`. Each killed node returns upgraded.
