@@ -41,6 +41,10 @@ impl Follower {
         for entry in batch.entries {
             let (header, effects) = record::decode(&entry.data)?;
             self.store.apply(effects, entry.is_partial)?;
+            // The log may start with a snapshot, which lacks the receipts of its own commit.
+            if entry.is_partial && header.receipts.is_empty() {
+                self.receipts.start_after(header.sequence);
+            }
             self.receipts.extend(header.sequence, header.receipts);
             self.scripts.apply(header.scripts);
             self.pubsub = header.pubsub;

@@ -25,10 +25,14 @@ impl Receipts {
         self.sequence
     }
 
+    /// Notes that receipts up to this commit are missing, unless some were added already.
+    pub fn start_after(&mut self, sequence: u64) {
+        self.complete_after.get_or_insert(sequence);
+    }
+
     /// Adds the receipts of one commit, all of which are retained at least until the next.
     pub fn extend(&mut self, sequence: u64, receipts: Vec<Receipt>) {
-        // The log may start with a snapshot, which lacks the receipts of its own commit.
-        self.complete_after.get_or_insert(sequence.saturating_sub((!receipts.is_empty()).into()));
+        self.start_after(sequence.saturating_sub(1));
         self.sequence = sequence;
         while !receipts.is_empty()
             && (self.all.len() > MAX_RECEIPTS || self.bytes > MAX_BYTES)
@@ -108,7 +112,7 @@ mod tests {
             receipts.recover(Unanswered { connection: 1, input: 0, output: 0, sent_after }).1
         };
         let mut receipts = Receipts::default();
-        receipts.extend(5, Vec::new());
+        receipts.start_after(5);
         assert_eq!(outcome(&receipts, 4), Outcome::Closed);
         assert_eq!(outcome(&receipts, 5), Outcome::NothingCommitted);
         receipts.extend(6, vec![receipt(1, 10, 0, "+OK")]);
