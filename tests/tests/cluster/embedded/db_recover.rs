@@ -224,7 +224,11 @@ fn all_but_one_node_are_lost_and_the_last_one_goes_on_when_it_is_told_to() {
     cluster.restart(&lost[0]);
     signal(cluster.pid(&lost[1]), "CONT");
     cluster.wait_serving(DATABASE, 2);
-    eventually("all three vote again", SOON, || cluster.voters().len() == 3);
+    // A node that has just returned may still list the voters of the old generation.
+    eventually("all three vote again", SOON, || {
+        let nodes = cluster.status_of(&survivor).map(|it| it.nodes).unwrap_or_default();
+        nodes.iter().filter(|it| it.control != rung_api::ControlRole::Follower).count() == 3
+    });
     eventually("what was lost is kept", SOON, || !tails(&cluster, &survivor).is_empty());
     let there = rows(&cluster, &survivor).expect("the rows");
     assert_eq!(there.len(), 11, "{there:?}");
