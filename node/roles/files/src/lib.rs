@@ -26,6 +26,8 @@
 //! Backups use [`Files::stored_blobs`], [`Files::verified_blob`] and
 //! [`Files::set_offsite_through`]. Restores use [`Snapshot`] and [`Files::import`].
 
+// Optimized builds prove `Send` through a shard, down to the syntax trees of its statements.
+#![recursion_limit = "256"]
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
 mod append;
