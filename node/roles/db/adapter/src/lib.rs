@@ -2,6 +2,9 @@
 //! not a copy is here, and what `ctl` asks of databases. The copies themselves are in the
 //! care of `rung_storage` and `rung_postgres_replicas`.
 
+// Optimized builds prove `Send` through a shard, down to the syntax trees of its statements.
+#![recursion_limit = "256"]
+
 mod app_metrics;
 mod backlog;
 mod blockers;

@@ -1,6 +1,9 @@
 //! The role `files` on a node: the replicas of buckets, the S3 port, shared directories, and the
 //! requests of `ctl files`. `rung_storage` manages the stores that hold the buckets' metadata.
 
+// Optimized builds prove `Send` through a shard, down to the syntax trees of its statements.
+#![recursion_limit = "256"]
+
 mod acls;
 mod buckets;
 mod cleanup;

@@ -1,6 +1,9 @@
 //! The role `redis` on a node: the key spaces of the local replicas, the port for this node's apps,
 //! and the requests of `ctl redis`. `rung_storage` manages the stores themselves.
 
+// Optimized builds prove `Send` through a shard, down to the syntax trees of its statements.
+#![recursion_limit = "256"]
+
 mod backlog;
 mod keyspaces;
 mod loading;
