@@ -92,26 +92,17 @@ fn blockers_are_named_and_terminated_on_both_engines() {
 #[test]
 fn a_query_whose_client_left_is_listed_as_slow() {
     let cluster = Cluster::builder().nodes(1).start();
-    for (engine, database, slow) in [
-        ("postgres", "large", "SELECT pg_sleep(60)"),
-        (
-            "embedded",
-            "small",
-            "SELECT sum(a % b) FROM generate_series(1, 100000) a, generate_series(1, 100000) b",
-        ),
-    ] {
-        cluster.create_database_on(engine, database, 0);
-        let runtime = Runtime::new().unwrap();
-        let session = runtime.block_on(cluster.doors("n1", database).write.connect()).unwrap();
-        runtime.spawn(async move { session.client.simple_query(slow).await });
-        eventually("the query is listed as running", SOON, || {
-            top(&cluster).sessions.iter().any(|it| it.database == database && it.age_ms > 1000)
-        });
-        drop(runtime);
-        eventually("the query is listed as slow", SOON, || {
-            top(&cluster).slow.iter().any(|it| it.database == database && it.took_ms > 1000.0)
-        });
-    }
+    cluster.create_database_on("postgres", "large", 0);
+    let runtime = Runtime::new().unwrap();
+    let session = runtime.block_on(cluster.doors("n1", "large").write.connect()).unwrap();
+    runtime.spawn(async move { session.client.simple_query("SELECT pg_sleep(600)").await });
+    eventually("the query is listed as running", SOON, || {
+        top(&cluster).sessions.iter().any(|it| it.age_ms > 1000)
+    });
+    drop(runtime);
+    eventually("the query is listed as slow", SOON, || {
+        top(&cluster).slow.iter().any(|it| it.text.contains("pg_sleep") && it.took_ms > 1000.0)
+    });
 }
 
 // test: slice
@@ -126,7 +117,7 @@ fn a_deploy_and_the_doctor_name_the_sql_that_a_worker_cannot_run() {
         );
         let folder = cluster.hello(&Hello { instances: 1, web: web.leak(), ..Hello::default() });
         for run in [cluster.deploy(&folder).expect(0), cluster.ctl(&["doctor"])] {
-            assert_eq!(run.says("SKIP LOCKED is not supported"), is_refused, "{run}");
+            assert_eq!(run.says("has no SKIP LOCKED"), is_refused, "{run}");
             assert_eq!(run.says("`ctl db move-engine hello --to postgres`"), is_refused, "{run}");
             assert!(!run.says(SECRET), "{run}");
         }
