@@ -93,7 +93,10 @@ impl Lineage<'_> {
         let sources = Vec::from_iter(self.stopped().into_iter().map(|it| (it.data(), it)));
         let data = BTreeSet::from_iter(sources.iter().flat_map(|it| &it.0).cloned());
         let target = InstanceFiles::open(private.to_owned());
-        let listed = target.as_ref().map(|it| it.write_list(&data));
+        // The empty mount point of a volume must not count as data.
+        let volumes = self.spec.manifest.volume_dirs();
+        let own = data.iter().filter(|path| !volumes.iter().any(|it| path.starts_with(in_app(it))));
+        let listed = target.as_ref().map(|it| it.write_list(&own.cloned().collect()));
         if data.is_empty() {
             // A full disk must not keep an app without data from starting.
             return Ok(());
