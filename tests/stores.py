@@ -24,7 +24,8 @@ from pathlib import Path
 from harness import BIN, ROOT, cluster, wait_for
 
 # The last release in which a store overrode an app's variable without a section.
-RELEASE = "a49e54a"
+OVERRIDING_RELEASE = "a49e54a"
+LATEST_RELEASE = "5e5a74f"
 OWN = {"DATABASE_URL": "own://db", "QUEUE_URL": "own://queue", "CACHE_URL": "own://cache", "REDIS_URL": "own://redis"}
 RUNG = dict.fromkeys([*OWN, "DATABASE_REPLICA_URL"], "rung")
 SECTIONS = "[db]\n[queue]\n[cache]\n[redis]\n"
@@ -131,20 +132,44 @@ def variables():
         expect(urls(rung, "blog")["DATABASE_URL"], "rung")
 
 
-def upgrade():
-    release = Path(os.environ.get("RUNG_RELEASED", ROOT / "target/released"), RELEASE)
+def unpack(commit, folder):
+    """Returns the folder of a release's binaries, or None if they are missing."""
+    release = Path(os.environ.get("RUNG_RELEASED", ROOT / "target/released"), commit)
     if not (release / "rungd.xz").exists():
-        print(f"SKIPPED store_variables: a release is missing; run scripts/ci/build-release.sh {RELEASE}")
-        return
-    with tempfile.TemporaryDirectory(prefix="rung-release-") as old:
-        for name in ("rungd", "ctl"):
-            Path(old, name).write_bytes(lzma.decompress((release / f"{name}.xz").read_bytes()))
-            Path(old, name).chmod(0o755)
-        with cluster(Path(old)) as rung:
-            check_upgrade(rung)
+        print(f"SKIPPED store_variables: a release is missing; run scripts/ci/build-release.sh {commit}")
+        return None
+    binaries = Path(folder, commit)
+    binaries.mkdir()
+    for name in ("rungd", "ctl"):
+        (binaries / name).write_bytes(lzma.decompress((release / f"{name}.xz").read_bytes()))
+        (binaries / name).chmod(0o755)
+    return binaries
 
 
-def check_upgrade(rung):
+def upgrade():
+    """Upgrades apps with overriding stores from the latest release, and directly from their own."""
+    with tempfile.TemporaryDirectory(prefix="rung-release-") as folder:
+        old, latest = unpack(OVERRIDING_RELEASE, folder), unpack(LATEST_RELEASE, folder)
+        if old and latest:
+            for through in (latest, None):
+                with cluster(old) as rung:
+                    check_upgrade(rung, through)
+
+
+def restart_with(rung, binaries):
+    rung.nodes[0].stop()
+    for name in ("rungd", "ctl"):
+        (rung.folder / name).unlink()
+        shutil.copy(binaries / name, rung.folder)
+    rung.nodes[0].start()
+    wait_for("the node to run commands", lambda: urls(rung, "shop"))
+
+
+def wait_for_raises(rung, count):
+    wait_for("the new format", lambda: rung.ctl("events", "-o", "json").count("raised the cluster format") == count)
+
+
+def check_upgrade(rung, through):
     """The earlier release is the oracle of which stores each app uses."""
     node, own = rung.nodes[0], f"--env-file {env_file(rung, OWN)}"
     in_manifest = "[env]\nDATABASE_URL = 'own://db'\n"
@@ -164,16 +189,14 @@ def check_upgrade(rung):
         for app in apps:
             expect(urls(rung, app), before[app])
 
-    node.stop()
-    for name in ("rungd", "ctl"):
-        (rung.folder / name).unlink()
-        shutil.copy(BIN / name, rung.folder)
-    (node.data / "hold-format").touch()
-    node.start()
-    wait_for("the node to run commands", lambda: urls(rung, "shop"))
+    if through:
+        restart_with(rung, through)
+        wait_for_raises(rung, 1)
+        (node.data / "hold-format").touch()
+    restart_with(rung, BIN)
     expect_unchanged("shop", "outside", "blog")
-    (node.data / "hold-format").unlink()
-    wait_for("the new format", lambda: "raised the cluster format" in rung.ctl("events", "-o", "json"))
+    (node.data / "hold-format").unlink(missing_ok=True)
+    wait_for_raises(rung, 2 if through else 1)
 
     ctl(rung, "db create outside")
     ctl(rung, "backup restore removed")

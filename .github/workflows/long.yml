@@ -36,7 +36,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - name: Build the earlier releases
         run: |
-          for commit in 84f727e a995d0c d8a6cfd 80ff9a4 57c453e 836f876 a49e54a 5e5a74f; do
+          for commit in a49e54a 5e5a74f; do
             scripts/ci/build-release.sh "$commit"
           done
           rm -r target/release-builds

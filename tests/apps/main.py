@@ -13,10 +13,6 @@
 # test: long; apps::same_streamlit streamlit
 # test: long; apps::same_sveltekit sveltekit
 # test: long; apps::same_ws ws
-# test: long, slow; apps::from_0_7_node --from a49e54a express-session express-vite socketio ws
-# test: long, slow; apps::from_0_7_bundled --from a49e54a next sveltekit
-# test: long, slow; apps::from_0_7_python --from a49e54a django fastapi flask streamlit
-# test: long, slow; apps::from_0_7_others --from a49e54a php rails
 # test: long, slow; apps::from_0_8_node --from 5e5a74f express-session express-vite socketio ws
 # test: long, slow; apps::from_0_8_bundled --from 5e5a74f next sveltekit
 # test: long, slow; apps::from_0_8_python --from 5e5a74f django fastapi flask streamlit

@@ -22,8 +22,7 @@ from support import (
     write,
 )
 
-# The form's status before the upgrade. Under 0.6.0, Gunicorn did not trust the gateway.
-RELEASES = {"57c453e": "200", "836f876": "403"}
+RELEASE = "5e5a74f"
 SITE = """
 from django import conf, http, urls
 from django.core.wsgi import get_wsgi_application
@@ -55,20 +54,19 @@ def submit_until(stopped, rung):
     return statuses
 
 
-def check(release, upgrade):
-    with cluster(unpack(release), nodes=3) as rung, ThreadPoolExecutor() as pool:
+def check(upgrade):
+    with cluster(unpack(RELEASE), nodes=3) as rung, ThreadPoolExecutor() as pool:
         deploy(rung, "shop", 'image.reference = "shop"\nweb.instances = 2\nweb.start_timeout = "120s"')
-        wait_for("the form", lambda: submit(rung) == RELEASES[release])
+        wait_for("the form", lambda: submit(rung) == "200")
         stopped = threading.Event()
         load = pool.submit(submit_until, stopped, rung)
         try:
             rung.ctl(*upgrade)
         finally:
             stopped.set()
-        expect(load.result(), {RELEASES[release], "200"})
+        expect(load.result(), {"200"})
         expect({submit(rung) for _ in range(10)}, {"200"})
         expect(doctor(rung, "containers"), [])
-        expect(len(doctor(rung, "changed-behavior")), int(release == "57c453e"))
         rung.ctl("env", "set", "shop", "FORWARDED_ALLOW_IPS=127.0.0.1")
         wait_for("the app's own setting to apply", lambda: submit(rung) == "403")
 
@@ -85,6 +83,5 @@ def test(binaries):
         run(f"ip route add default via {OUTSIDE}; ip -6 route add default dev eth0")
         run("for it in iptables ip6tables; do $it -P INPUT ACCEPT; $it -P FORWARD DROP; $it -P OUTPUT ACCEPT; done")
         before = network_settings()
-        for release in RELEASES:
-            check(release, upgrade)
-            expect(network_settings(), before)
+        check(upgrade)
+        expect(network_settings(), before)

@@ -24,7 +24,7 @@ import upgrade
 from support import released, run
 
 PARTS = {it.__name__: it.test for it in (compose, forms, hosts, network, podman, upgrade)}
-RELEASES = {"forms": forms.RELEASES, "upgrade": [upgrade.RELEASE]}
+RELEASES = {"forms": [forms.RELEASE], "upgrade": [upgrade.RELEASE]}
 
 
 def main():

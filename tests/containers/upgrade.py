@@ -1,4 +1,4 @@
-"""A container of 0.5.0 keeps its volume's data and owners, and never becomes a plain image."""
+"""A container of the last release keeps its volume's data and owners, and never becomes a plain image."""
 
 import os
 import shutil
@@ -23,8 +23,12 @@ cd /data
 [ -e db ] || { mkdir -m 700 db; cat /proc/sys/kernel/random/uuid >db/index.html; chown -R app:staff db; }
 exec su app -c 'httpd -f -p 8000 -h /data/db'
 """
+BROKEN_NFT = """#!/bin/sh
+case $(readlink /proc/$PPID/exe) in */upgrade/*/rungd) exit 1 ;; esac
+exec {nft} "$@"
+"""
 LIST = ["run", "box", "--", "sh", "-c", "stat -c %u:%g:%a /data/db /data/db/*"]
-RELEASE = "57c453e"
+RELEASE = "5e5a74f"
 
 
 def test(binaries):
@@ -32,8 +36,9 @@ def test(binaries):
     build("box", 'EXPOSE 8000\nCMD ["sh", "/start"]')
     upgrade = upgrade_command(binaries)
     os.mkdir("tools")
-    # The node lacks a working `nft` at first.
-    shutil.copy("/bin/false", "tools/nft")
+    # At first, `nft` fails for the new binary.
+    Path("tools/nft").write_text(BROKEN_NFT.format(nft=shutil.which("nft")))
+    Path("tools/nft").chmod(0o755)
     os.environ["PATH"] = f"{Path('tools').resolve()}:{os.environ['PATH']}"
     with cluster(unpack(RELEASE)) as rung:
         deploy(rung, "box", 'image.reference = "box"\nvolume.dirs = ["/data"]')

@@ -15,7 +15,7 @@ import machines
 import single
 from machines import ROOT, Clock, Failure, Server, log, run
 
-RELEASE = "d8a6cfd"
+RELEASE = "5e5a74f"
 DEFAULT_PARTS = [*single.PARTS, "upgrade"]
 LOGS = ROOT / "target/server-logs"
 TOOLS = {

@@ -206,7 +206,6 @@ def upgrade(server, old_deb, new_deb):
         wait_for_writes(stores, 3)
     groups = server.run(f"cat /proc/{{{server.node_pid()},$(pgrep -ox postgres)}}/cgroup").split()
     check("PostgreSQL has left the node's cgroup", groups[0] != groups[1], groups)
-    # Needs the new cluster format.
     site.shop.deploy(ALL_STORES, sandbox=True)
     verify(stores)
 

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use rung_proto::Role;
 use rung_test_support::{skip, skip_missing_release};
 use rung_tests::amqp::Amqp;
 use rung_tests::app::Hello;
@@ -24,13 +23,8 @@ use rung_tests::{Cluster, Load, eventually, run};
 const DATABASE: &str = "orders";
 const MIX: Mix = Mix { writers: 1, pause: Duration::from_millis(50), ..Mix::WRITERS };
 const AROUND: u64 = 200;
-const FIRST: &str = "84f727e";
-pub const SECOND: &str = "a995d0c";
-const THIRD: &str = "d8a6cfd";
-const FOURTH: &str = "80ff9a4";
-const FIFTH: &str = "57c453e";
-const SIXTH: &str = "836f876";
-const SEVENTH: &str = "a49e54a";
+const EARLIER: [&str; 7] =
+    ["84f727e", "a995d0c", "d8a6cfd", "80ff9a4", "57c453e", "836f876", "a49e54a"];
 pub const LATEST: &str = "5e5a74f";
 
 /// The folder of a release in `RUNG_RELEASED`: its binaries, a large data set, and a script
@@ -64,9 +58,7 @@ pub fn programs(released: &Path, to: &Path) {
 #[test]
 fn data_of_the_released_versions_opens() {
     // One after the other, since they use the same addresses.
-    [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, LATEST]
-        .into_iter()
-        .for_each(open_data_of);
+    EARLIER.into_iter().chain([LATEST]).for_each(open_data_of);
 }
 
 fn open_data_of(commit: &str) {
@@ -115,7 +107,7 @@ fn restart_with(cluster: &mut Cluster, node: &str, programs: &Path) {
 // test: slice, slow
 #[test]
 fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
-    let Some(released) = released(FIRST) else { return };
+    let Some(released) = released(LATEST) else { return };
     let (mut cluster, old) = start_released(&released);
     cluster.deploy_hello(&Hello { instances: 3, ..Hello::default() });
     cluster.create_database(DATABASE, 2);
@@ -124,10 +116,6 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
     make_tables(&doors[0].write, &MIX);
     let writers = Workload::start(&doors, MIX);
 
-    let folder = cluster.hello(&Hello { instances: 3, ..Hello::default() });
-    let manifest = folder.path().join("rung.toml");
-    let text = fs::read_to_string(&manifest).unwrap();
-    fs::write(&manifest, format!("{text}\n[queue]\n")).unwrap();
     for (position, node) in nodes.into_iter().enumerate() {
         // Clients come through a balancer that stays.
         let through = if node == "n1" { "n2" } else { "n1" };
@@ -141,31 +129,16 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
         let Some(waits_for) = nodes.get(position + 1) else { continue };
         // Nothing new before the last one.
         let status = cluster.status_of(node).expect("it answers");
-        assert!(!status.cluster.roles.contains_key(&Role::Queue));
-        let waits = format!("{waits_for} runs 0.1.0");
+        let waits = format!("{waits_for} runs 0.8.0");
         assert!(status.warnings.iter().any(|warning| warning.contains(&waits)), "{status:#?}");
     }
-    eventually("the new roles are there", SOON, || {
-        let roles = cluster.status().cluster.roles;
-        roles.contains_key(&Role::Queue) && roles.contains_key(&Role::Worker)
-    });
-    let [old_status, new_status] = [&old, &binaries()].map(|programs| {
-        let mut ctl = Command::new(programs.join("ctl"));
-        ctl.arg("--data").arg(cluster.data("n1")).args(["status", "-o", "json"]);
-        run(&mut ctl, SOON).expect(0).json()["cluster"]["roles"].clone()
-    });
-    assert!(old_status.get("db").is_some() && old_status.get("queue").is_none(), "{old_status}");
-    assert!(new_status.get("queue").is_some(), "{new_status}");
-    run(Command::new(old.join("ctl")).arg("--data").arg(cluster.data("n1")).arg("top"), SOON)
-        .expect(0);
+    wait_for_new_format(&cluster);
     let records = writers.stop();
     for doors in &doors {
         let there = read_latest_rows(&doors.write).expect("the rows");
         let verdict = rows::check(&records.rows, &there);
         assert!(verdict.faults.is_empty(), "{}: {verdict:?}", doors.write.node);
     }
-    cluster.deploy(&folder).expect(0);
-    assert!(cluster.queue_url("n1", "hello").starts_with("amqp://hello:"));
 
     // The released version neither opens the data nor joins.
     cluster.stop("n3");
@@ -186,7 +159,7 @@ fn old_nodes_are_replaced_one_by_one_under_load_and_none_comes_back() {
 // test: slice, slow
 #[test]
 fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
-    let Some(released) = released(SECOND) else { return };
+    let Some(released) = released(LATEST) else { return };
     let (mut cluster, old) = start_released(&released);
     let command = "psql $DATABASE_URL -c 'SELECT 1' && redis-cli -u $CACHE_URL PING | grep PONG \
                    && echo $QUEUE_URL | grep -q ^amqp && exec ./hello";
@@ -224,7 +197,7 @@ fn both_engines_and_all_bindings_work_in_a_cluster_of_two_versions() {
 #[test]
 fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
     const BATCH: u64 = 1_000;
-    let Some(released) = released(SECOND) else { return };
+    let Some(released) = released(LATEST) else { return };
     let (mut cluster, _) = start_released(&released);
     cluster.deploy_hello(&Hello { instances: 3, web: "\n[queue]", ..Hello::default() });
     cluster.create_database(DATABASE, 2);
@@ -247,9 +220,7 @@ fn jobs_of_a_released_version_are_delivered_in_order_with_newer_ones() {
         upgrade(&mut cluster, node);
         load.go_on_for(AROUND);
     }
-    eventually("the format is raised", SOON, || {
-        cluster.status().cluster.roles.contains_key(&Role::Redis)
-    });
+    wait_for_new_format(&cluster);
     urls.iter().for_each(|url| publish(url));
     let leader = cluster.queue_leader("hello", &[]);
     cluster.kill(&leader);

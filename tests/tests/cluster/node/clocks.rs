@@ -11,7 +11,7 @@ use rung_tests::cluster::{SOON, binaries};
 use rung_tests::preload::{self, PRELOAD};
 use rung_tests::{Cluster, eventually, run};
 
-use crate::upgrades::{SECOND, programs, released};
+use crate::upgrades::{LATEST, programs, released};
 
 const YEAR_S: i64 = 365 * 86_400;
 
@@ -193,7 +193,7 @@ fn a_first_node_whose_clock_was_years_behind_recovers_without_a_restart() {
 // test: slice
 #[test]
 fn a_cluster_that_an_earlier_release_created_with_a_wrong_clock_recovers() {
-    let Some(release) = released(SECOND) else { return };
+    let Some(release) = released(LATEST) else { return };
     let old = tempfile::tempdir().unwrap();
     programs(&release, old.path());
     for years in [5, -5] {
