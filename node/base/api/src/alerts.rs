@@ -339,20 +339,6 @@ pub struct Alerts {
     pub silences: Vec<Silence>,
 }
 
-impl Alerts {
-    /// Removes the rules that are newer than `format`, with their alerts and silences. Newer kinds
-    /// of receivers are shown as webhooks.
-    pub fn limit_to(&mut self, format: u32) {
-        let is_known = |rule: AlertRule| rule.format() <= format;
-        self.alerts.retain(|listed| is_known(listed.alert.rule));
-        self.rules.retain(|rule, _| is_known(*rule));
-        self.silences.retain(|silence| silence.matcher.rule.is_none_or(is_known));
-        for receiver in self.receivers.iter_mut().filter(|it| it.kind.format() > format) {
-            receiver.kind = ReceiverKind::Webhook;
-        }
-    }
-}
-
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListedAlert {
     #[serde(flatten)]

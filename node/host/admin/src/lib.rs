@@ -22,7 +22,6 @@ pub mod access;
 mod attach;
 pub mod backend;
 mod caller;
-mod client_format;
 mod dashboard;
 mod dumps;
 mod follow;

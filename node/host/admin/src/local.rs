@@ -9,8 +9,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use rung_api::endpoints::{
-    AlertApi, CreateSession, CreateToken, Endpoint, Group, HostApi, InjectFault, PREFIX, PutBundle,
-    ROUTES, ReadArchive, ReadLogs, RecoverCluster, RemoteApi, RestoreDatabase, RestoreWithRoles,
+    CreateSession, CreateToken, Endpoint, Group, HostApi, InjectFault, PREFIX, PutBundle, ROUTES,
+    ReadArchive, ReadLogs, RecoverCluster, RemoteApi, RestoreDatabase, RestoreWithRoles,
     RevokeToken, SubmitChange, without_alias,
 };
 use rung_api::{ChangeRequest, SessionLink};
@@ -21,7 +21,6 @@ use serde::de::DeserializeOwned;
 use crate::access::Right;
 use crate::backend::{Backend, ChangeOutcome, LogQuery, RoleRequest, Verb};
 use crate::caller::Caller;
-use crate::client_format::ClientFormat;
 use crate::query::{Query, decode};
 use crate::respond::{self, Reply};
 use crate::server::{Shared, browser_address, within};
@@ -34,12 +33,7 @@ const MAX_LOG_LINES: usize = 10_000;
 pub use crate::log_search::PARAMETERS as LOG_PARAMETERS;
 
 /// Responds to one request.
-pub async fn handle(
-    shared: &Arc<Shared>,
-    caller: &Caller,
-    format: ClientFormat,
-    request: Request<Incoming>,
-) -> Reply {
+pub async fn handle(shared: &Arc<Shared>, caller: &Caller, request: Request<Incoming>) -> Reply {
     let method = request.method().clone();
     let uri = request.uri().clone();
     let (path, query) = (uri.path(), uri.query().unwrap_or(""));
@@ -47,11 +41,10 @@ pub async fn handle(
     let reply = match path.strip_prefix(PREFIX) {
         Some(rest) => {
             let segments: Vec<&str> = rest.split('/').collect();
-            let known =
-                read::answer(shared, read::Asker::Operator(format), &method, &segments, query);
+            let known = read::answer(shared, read::Asker::Operator, &method, &segments, query);
             let answered = match known.await {
                 Some(answered) => answered,
-                None => route(shared, caller, format, &segments, query, request).await,
+                None => route(shared, caller, &segments, query, request).await,
             };
             match answered {
                 Ok(reply) => reply,
@@ -70,7 +63,6 @@ pub async fn handle(
 async fn route(
     shared: &Arc<Shared>,
     caller: &Caller,
-    format: ClientFormat,
     path: &[&str],
     query: &str,
     request: Request<Incoming>,
@@ -83,11 +75,6 @@ async fn route(
     }
     if let Some(endpoint) = endpoint {
         return serve(shared, caller, endpoint, path, query, request).await;
-    }
-    if let Some(AlertApi::ListAlerts(it)) = AlertApi::find(method.as_str(), path) {
-        let request = RoleRequest::to(&it, Bytes::new());
-        let json = ask(shared, shared.backend.ask_role(Role::Control, request)).await?;
-        return Ok(respond::written_json(format.restrict_alerts(json).await));
     }
     // Each role finds the endpoint itself.
     let (allowed, full_path) = (allowed(path), without_alias(path));

@@ -10,11 +10,9 @@ use http::header::{COOKIE, HOST, HeaderValue, SET_COOKIE};
 use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
 use rung_api::endpoints::PREFIX;
-use rung_proto::format::FORMAT;
 use rung_proto::{Code, Failure};
 
 use crate::caller::Caller;
-use crate::client_format::ClientFormat;
 use crate::query::Query;
 use crate::respond::{self, Reply};
 use crate::server::{MetricsPort, Shared};
@@ -69,8 +67,7 @@ pub async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Reply {
     }
     let segments: Vec<&str> = rest.split('/').collect();
     if dashboard::is_public(&segments) {
-        let (caller, format) = (Caller::Local("dashboard".to_owned()), ClientFormat::Known(FORMAT));
-        return local::handle(shared, &caller, format, request).await;
+        return local::handle(shared, &Caller::Local("dashboard".to_owned()), request).await;
     }
     match read::answer(shared, read::Asker::Dashboard, method, &segments, query).await {
         Some(Ok(reply)) => reply,

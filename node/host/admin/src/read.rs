@@ -6,7 +6,6 @@ use http::Method;
 use rung_api::endpoints::{GetOperation, GetStatus, GetTop, Group, ListOperations, ReadApi};
 use rung_proto::{Failure, OperationId};
 
-use crate::client_format::ClientFormat;
 use crate::query::Query;
 use crate::respond::{self, Reply};
 use crate::server::{Shared, within};
@@ -15,14 +14,14 @@ use crate::{dashboard, follow};
 /// Where a question comes from: only operators may follow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Asker {
-    Operator(ClientFormat),
+    Operator,
     Dashboard,
 }
 
 impl Asker {
     fn parameters<'a>(self, all: &'a [&'a str]) -> &'a [&'a str] {
         match self {
-            Asker::Operator(_) => all,
+            Asker::Operator => all,
             // `follow` is the last one wherever there is one.
             Asker::Dashboard => &all[..all.len() - 1],
         }
@@ -53,9 +52,8 @@ pub async fn answer(
 async fn status(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
     let mut status = within(shared.config.limits.read, shared.backend.status()).await?;
-    match asker {
-        Asker::Operator(client) => client.restrict_status(&mut status).await,
-        Asker::Dashboard => dashboard::redact_status(&mut status),
+    if asker == Asker::Dashboard {
+        dashboard::redact_status(&mut status);
     }
     Ok(respond::to(&GetStatus, &status))
 }
@@ -63,9 +61,8 @@ async fn status(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Fai
 async fn top(shared: &Shared, asker: Asker, query: &str) -> Result<Reply, Failure> {
     Query::parse(query, &[])?;
     let mut top = within(shared.config.limits.read, shared.backend.top()).await?;
-    match asker {
-        Asker::Operator(client) => client.restrict_top(&mut top).await,
-        Asker::Dashboard => dashboard::redact_top(&mut top),
+    if asker == Asker::Dashboard {
+        dashboard::redact_top(&mut top);
     }
     Ok(respond::to(&GetTop, &top))
 }

@@ -26,7 +26,6 @@ use self::redaction::Redactor;
 use crate::access::Right;
 use crate::backend::Answer;
 use crate::caller::Caller;
-use crate::client_format::ClientFormat;
 use crate::log_search::ROUTES_PARAMETERS;
 use crate::query::Query;
 use crate::respond::{self, Reply};
@@ -178,9 +177,8 @@ impl Remote {
                 attach::tunnel(shared, address, request).await
             }
             None => {
-                let format = ClientFormat::of(request.headers(), None);
                 let redactor = Redactor::new(&self.backend, &operator, route, subject, uri.query());
-                let reply = local::handle(shared, &Caller::Remote(operator), format, request).await;
+                let reply = local::handle(shared, &Caller::Remote(operator), request).await;
                 match redactor {
                     Some(redactor) => redactor.redact(shared, reply).await,
                     None => Ok(reply),

@@ -25,7 +25,6 @@ use tokio::task::JoinSet;
 
 use crate::backend::Backend;
 use crate::caller::Caller;
-use crate::client_format::ClientFormat;
 use crate::dashboard::DashboardFiles;
 use crate::follow::Streams;
 use crate::remote::{self, RemoteBackend, RemoteConfig};
@@ -338,17 +337,15 @@ async fn serve_unix(listener: UnixListener, shared: Arc<Shared>, stop: watch::Re
     let accept = || async {
         let (stream, _) = listener.accept().await?;
         let user = peer::user_of(&stream);
-        let process = stream.peer_cred().ok().and_then(|credentials| credentials.pid());
-        Ok((stream, (user, process)))
+        Ok((stream, user))
     };
     // Operators' streams last as long as they look.
     let limits = Limits { lifetime: Duration::MAX, ..shared.config.limits.clone() };
-    let handle = move |(user, process): (String, Option<i32>), request: Request<Incoming>| {
+    let handle = move |user: String, request: Request<Incoming>| {
         let shared = Arc::clone(&shared);
         async move {
             shared.local_requests.fetch_add(1, Ordering::Relaxed);
-            let format = ClientFormat::of(request.headers(), process);
-            local::handle(&shared, &Caller::Local(user), format, request).await
+            local::handle(&shared, &Caller::Local(user), request).await
         }
     };
     accept_loop(accept, handle, &limits, stop).await;

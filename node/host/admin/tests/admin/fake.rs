@@ -57,7 +57,6 @@ pub struct State {
     pub log_queries: Vec<LogQuery>,
     pub log_searches: Vec<LogSearch>,
     pub log_gaps: Vec<LogGap>,
-    pub log_search_failure: Option<Failure>,
     /// Whoever follows logs now.
     pub log_sender: Option<mpsc::Sender<LogLine>>,
     pub findings: Vec<Finding>,
@@ -89,7 +88,6 @@ impl Fake {
             log_queries: Vec::new(),
             log_searches: Vec::new(),
             log_gaps: Vec::new(),
-            log_search_failure: None,
             log_sender: None,
             findings: vec![finding(Severity::Ok, "clock", "within 3 ms", "")],
             not_ready: Vec::new(),

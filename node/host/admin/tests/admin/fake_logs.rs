@@ -8,9 +8,6 @@ use super::{NOW_MS, State};
 
 /// Records a search, and responds with two lines and the scripted gaps.
 pub fn search(state: &mut State, search: LogSearch) -> Result<mpsc::Receiver<LogRecord>, Failure> {
-    if let Some(failure) = &state.log_search_failure {
-        return Err(failure.clone());
-    }
     let line = |number| LogMatch {
         at_ms: NOW_MS + number,
         node: "n1".to_owned(),

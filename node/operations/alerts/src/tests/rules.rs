@@ -204,9 +204,6 @@ fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
     world.machine.state.format = 14;
     let summary = "n2 has reached its limit on lb-connections (100); raise --max-connections";
     assert_eq!(world.after(40), summary);
-    let mut listed = crate::list(world.state(), 0);
-    listed.limit_to(13);
-    assert!(!serde_json::to_string(&listed).unwrap().contains(rule.name()));
     world.soft(2).limits.clear();
     assert_eq!(world.after(20), "");
 }
