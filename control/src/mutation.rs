@@ -172,9 +172,7 @@ pub fn finish(screen: &Screen, operation: &Operation) -> Result<Exit, Trouble> {
             operation,
             |operation| vec![operation.id.to_string()],
             |operation| {
-                // Older nodes report only "done".
-                let result = operation.result.as_ref().filter(|result| result.as_str() != "done");
-                let result = result.unwrap_or(&operation.summary);
+                let result = operation.result.as_ref().unwrap_or(&operation.summary);
                 let took = operation
                     .finished_ms
                     .map(|end| time::took(end.saturating_sub(operation.created_ms)));

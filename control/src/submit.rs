@@ -23,7 +23,7 @@ pub async fn submit(
     client: &Client,
     request: &ChangeRequest,
 ) -> Result<ChangeAnswer, Failure> {
-    let key = if request.dry_run { None } else { idempotency_key(client).await? };
+    let key = if request.dry_run { None } else { client.fetch(GetIdempotencyKey).await? };
     let Some(key) = key else {
         return client.call(SubmitChange, request).await;
     };
@@ -49,12 +49,4 @@ pub async fn submit(
         let why = format!("{}; retried for {} s ({last})", lost.why, RETRY_TIMEOUT.as_secs());
         Err(lost.because(why))
     })
-}
-
-/// A new key, or `None` if this node or another one is too old for keys.
-async fn idempotency_key(client: &Client) -> Result<Option<String>, Failure> {
-    match client.fetch(GetIdempotencyKey).await {
-        Err(failure) if failure.code == Code::NotFound => Ok(None),
-        key => key,
-    }
 }

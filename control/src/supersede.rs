@@ -105,11 +105,6 @@ async fn cancel(
             Ok(operation) => return wait(screen, client, operation, deadline).await.map(Some),
             // This node may lag behind the leader, or the operation may have just ended.
             Err(failure) if failure.code.exit_code() == 5 => why = failure.to_string(),
-            Err(failure) if failure.code == Code::Usage => {
-                return Err(
-                    still_running(id, "this node is too old to cancel it".to_owned()).into()
-                );
-            }
             Err(failure) => return Err(failure.into()),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

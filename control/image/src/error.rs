@@ -20,8 +20,6 @@ pub enum ImageError {
     Input { path: PathBuf, source: io::Error },
     #[error("[image] has neither dockerfile nor reference")]
     NoSource,
-    #[error("the cluster's format does not support containers yet")]
-    OldCluster,
     #[error(transparent)]
     Engine(#[from] EngineError),
     #[error("{0} is not an image archive: it has neither index.json nor manifest.json")]
@@ -112,9 +110,6 @@ impl From<ImageError> for Failure {
                 (Code::InvalidManifest, "set [static] dir to the link's target")
             }
             ImageError::NoSource => (Code::InvalidManifest, "set one of them, or add --image"),
-            ImageError::OldCluster => {
-                (Code::Precondition, "finish upgrading the cluster, or set container = false")
-            }
             ImageError::Engine(EngineError::Unknown(_)) => (Code::Usage, "unset RUNG_ENGINE"),
             ImageError::Engine(EngineError::Failed(..)) => {
                 (Code::InvalidBundle, "see its output above; RUNG_ENGINE selects another engine")

@@ -15,8 +15,6 @@ use crate::{Config, ImageError};
 /// How a release is stored and run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// A process in a single layer, as clusters before format 18 require.
-    Legacy,
     /// An ordinary process of the app's user, which owns every file.
     Process,
     Container,
@@ -137,18 +135,13 @@ impl Template {
         Ok(Self { table, manifest, recipe, needs_command })
     }
 
-    /// Selects the mode, given the cluster's default for `container`. Old clusters have none.
-    ///
-    /// # Errors
-    /// When the cluster does not support the manifest's choice.
-    pub fn mode(&self, default: Option<bool>) -> Result<Mode, ImageError> {
-        match (self.image_key("container").and_then(Value::as_bool), default) {
-            (Some(true), None) => Err(ImageError::OldCluster),
-            (_, None) => Ok(Mode::Legacy),
-            (Some(true), _) => Ok(Mode::Container),
+    /// Selects the mode, given the cluster's default for `container`.
+    pub fn mode(&self, default: bool) -> Mode {
+        match self.image_key("container").and_then(Value::as_bool) {
+            Some(true) => Mode::Container,
             // A container cannot listen on the node's addresses.
-            (None, Some(true)) if !self.manifest.web.allow_public_listen => Ok(Mode::Container),
-            _ => Ok(Mode::Process),
+            None if default && !self.manifest.web.allow_public_listen => Mode::Container,
+            _ => Mode::Process,
         }
     }
 
@@ -346,7 +339,7 @@ mod tests {
         }});
         let config = crate::oci::parse_config(json.to_string().as_bytes(), "amd64").unwrap().0;
         let template = Template::read(text.as_bytes()).unwrap();
-        let mode = template.mode(Some(false)).unwrap();
+        let mode = template.mode(false);
         parse_manifest(&template.complete(&config, &[Digest([7; 32])], mode).unwrap()).unwrap()
     }
 
@@ -360,7 +353,6 @@ mod tests {
         assert_eq!((&*it.user, &*it.entrypoint[0], it.stop_signal), ("app", "serve", 3));
         assert_eq!(it.healthcheck.unwrap().command, ["/bin/sh", "-c", "a || b"]);
         assert_eq!(completed(&format!("{text}entrypoint = ['own']")).web.command, "exec");
-        assert!(Template::read(text.as_bytes()).unwrap().mode(None).is_err());
     }
 
     #[test]

@@ -49,7 +49,7 @@ fn layer(entries: &[&str]) -> Vec<u8> {
 
 /// Lists a tree in the notation of [`layer`], as a node would read it.
 fn listing(tree: Tree) -> Vec<String> {
-    let layers = tree.write("shop", Mode::Legacy, 1, &mut Default::default()).unwrap();
+    let layers = tree.write("shop", Mode::Process, 1, &mut Default::default()).unwrap();
     layer_listing(&layers[0])
 }
 

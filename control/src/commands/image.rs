@@ -32,16 +32,15 @@ pub async fn pack(
     let mut template = Template::read(rung_toml).map_err(Failure::from)?;
     *image = image.take().or_else(|| template.recipe.reference.clone());
     let mut uploader = Uploader::new(screen, client, folder, template.app(), env_file).await?;
-    let mode = template.mode(uploader.container_default).map_err(Failure::from)?;
+    let mode = template.mode(uploader.container_default);
     if mode != Mode::Container {
         screen.note("the image runs as a plain process; [image] container = true changes that");
     }
     let bundle = Bundle::new(folder, &template.manifest)?;
-    let max_layers = if mode == Mode::Legacy { 1 } else { Image::MAX_LAYERS };
     let (recipe, early) = (template.recipe.clone(), template.clone());
     // Reports unusable settings before the layers are downloaded.
     let check = move |config: &Config| early.complete(config, &[Digest([0; 32])], mode).map(drop);
-    let (config, layers) = uploader.image(source, recipe, (mode, max_layers), check).await?;
+    let (config, layers) = uploader.image(source, recipe, (mode, Image::MAX_LAYERS), check).await?;
     template.add_volumes(volumes(client, template.app(), &config, unmount).await?);
     let (packed, file) =
         bundle.pack(&template.complete(&config, &layers, mode).map_err(Failure::from)?)?;

@@ -1,9 +1,9 @@
 //! `ctl logs`.
 
-use rung_api::endpoints::{Endpoint, ReadLogs, SearchLogs};
+use rung_api::endpoints::{Endpoint, SearchLogs};
 use rung_api::{LogGap, LogLine, LogMatch, LogRecord};
+use rung_proto::Role;
 use rung_proto::format::first_format;
-use rung_proto::{Code, Failure, Role};
 
 use crate::args::LogsArguments;
 use crate::client::Client;
@@ -23,17 +23,7 @@ pub async fn run(
     let wanted = &select_service(wanted.clone());
     let (query, filters) = (base_query(wanted), filters(wanted));
     let search = SearchLogs.with_query(format!("{query}{filters}"));
-    let mut records = match client.lines(search).await {
-        Ok(records) => records,
-        Err(failure) if !lacks_search(&failure) => return Err(failure.into()),
-        Err(_) if filters.is_empty() => return run_on_older_node(screen, client, &query).await,
-        Err(_) => {
-            return Err(Failure::new(Code::Precondition, "this node cannot search logs")
-                .because("it runs an older version than ctl")
-                .next("upgrade the node, or omit --since, --until, --grep and --requests")
-                .into());
-        }
-    };
+    let mut records = client.lines(search).await?;
     while let Some(record) = records.next().await? {
         match record {
             LogRecord::Line(line) => print(screen, line),
@@ -57,20 +47,6 @@ fn select_service(wanted: LogsArguments) -> LogsArguments {
     LogsArguments { target: app.to_owned(), grep: Some(format!("^{prefix}{rest}")), ..wanted }
 }
 
-async fn run_on_older_node(screen: &Screen, client: &Client, query: &str) -> Result<Exit, Trouble> {
-    let mut lines = client.lines(ReadLogs.with_query(query.to_owned())).await?;
-    while let Some(line) = lines.next().await? {
-        print(screen, line.into());
-    }
-    Ok(Exit::Done)
-}
-
-/// Whether this is how an older node rejects an unknown path, on its socket or its operator port.
-fn lacks_search(failure: &Failure) -> bool {
-    failure.what.starts_with("there is no parameter")
-        || failure.what == "this node does not serve that request remotely"
-}
-
 fn print(screen: &Screen, line: LogMatch) {
     match screen.format {
         Format::Json => screen.json_line(&line),
@@ -91,7 +67,6 @@ fn warning(gap: &LogGap) -> String {
     format!("warning: {}{}", before.unwrap_or_default(), clean(&gap.message))
 }
 
-/// The parameters that all versions accept.
 fn base_query(wanted: &LogsArguments) -> String {
     let node = wanted.node.as_ref().map(|node| format!("&node={}", encode(node)));
     let default = if wanted.since.is_some() { DEFAULT_LINES_SINCE } else { DEFAULT_LINES };

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rung_api::endpoints::{CheckMove, ListOperators, MoveDatabase};
+use rung_api::endpoints::{CheckMove, MoveDatabase};
 use rung_api::{
     Change, DatabaseUpgrade, Engine, Finding, MoveRequest, RestoreReport, Severity, Status,
 };
@@ -16,7 +16,6 @@ use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
 
-const ONLINE_FORMAT: u32 = 20;
 /// The operation's own steps time out sooner.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25 * 3600);
 
@@ -52,7 +51,7 @@ pub async fn run(
         Change::UpgradeDatabase { database: database.to_owned(), change: DatabaseUpgrade::Engine };
     let exit = if options.dry_run || options.if_index.is_some() {
         mutation::run(screen, client, change, &options).await?
-    } else if blocking || has_older_nodes(screen, client).await? {
+    } else if blocking {
         move_blocking(screen, client, database, &status, options.patience).await?
     } else {
         archives::lead_here_if_possible(screen, client, database).await?;
@@ -85,18 +84,6 @@ async fn check(
         screen.note(&format!("  next: {next}"));
     }
     Ok(())
-}
-
-/// Whether some node runs a version that has only the blocking move.
-async fn has_older_nodes(screen: &Screen, client: &Client) -> Result<bool, Failure> {
-    let format = match client.fetch(ListOperators).await {
-        Err(failure) if failure.code == Code::NotFound => 0,
-        response => response?.format,
-    };
-    if format < ONLINE_FORMAT {
-        screen.note("not all nodes can move a database under traffic; clients will be blocked");
-    }
-    Ok(format < ONLINE_FORMAT)
 }
 
 /// Creates a database on PostgreSQL, copies the rows while clients wait, and gives it the name.

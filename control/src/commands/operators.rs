@@ -2,9 +2,9 @@
 
 use rung_api::endpoints::ListOperators;
 use rung_api::{
-    Change, ChangeAnswer, ChangeRequest, Grant, Operator, OperatorChange, OperatorToken, Operators,
+    Change, ChangeAnswer, ChangeRequest, Grant, Operator, OperatorChange, OperatorToken,
 };
-use rung_proto::{Code, Failure};
+use rung_proto::Failure;
 
 use crate::args::{AddOperatorArguments, OperatorCommand};
 use crate::client::{Client, sha256};
@@ -23,7 +23,7 @@ pub async fn run(
     match command {
         OperatorCommand::Add(arguments) => add(screen, client, arguments).await,
         OperatorCommand::Ls => {
-            let all = list(client).await?;
+            let all = client.fetch(ListOperators).await?;
             screen.show(
                 &all,
                 |all| all.operators.iter().map(|operator| operator.name.clone()).collect(),
@@ -39,14 +39,6 @@ pub async fn run(
             mutation::run(screen, client, change, &options).await
         }
     }
-}
-
-async fn list(client: &Client) -> Result<Operators, Failure> {
-    client.fetch(ListOperators).await.map_err(|failure| match failure.code {
-        Code::NotFound => Failure::new(Code::Precondition, "this node is too old for operators")
-            .next("upgrade every node of the cluster"),
-        _ => failure,
-    })
 }
 
 async fn add(
@@ -71,11 +63,8 @@ async fn add(
         domains: domains.collect(),
         require_sandbox,
     };
-    if require_sandbox {
-        check_sandbox_format(client).await?;
-    }
     let undeployed = undeployed_apps(client, &grant).await?;
-    let token = OperatorToken::random(list(client).await?.ca_hash);
+    let token = OperatorToken::random(client.fetch(ListOperators).await?.ca_hash);
     let ttl_ms = (!no_expiry).then(|| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     let token_hash = sha256(&token.secret);
     let change = OperatorChange::Add { name: name.clone(), grant, token_hash, ttl_ms };
@@ -104,15 +93,6 @@ async fn add(
         ));
     }
     Ok(Exit::Done)
-}
-
-/// An older node would ignore the requirement, and issue an unrestricted token.
-async fn check_sandbox_format(client: &Client) -> Result<(), Failure> {
-    if list(client).await?.format >= rung_bundle::Manifest::SANDBOX_FORMAT {
-        return Ok(());
-    }
-    Err(Failure::new(Code::Precondition, "--require-sandbox needs a newer Rung on every node")
-        .next("upgrade every node of the cluster"))
 }
 
 /// The apps whose first deploy a token without domains would be refused.

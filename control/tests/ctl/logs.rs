@@ -1,7 +1,7 @@
 //! `ctl logs`.
 
 use rung_api::{GapReason, LogGap, LogLine, LogSearch};
-use rung_proto::{Code, Failure, Role};
+use rung_proto::Role;
 
 use crate::run::World;
 
@@ -46,15 +46,4 @@ async fn filters_reach_the_node_and_gaps_go_to_standard_error() {
         let arguments: Vec<_> = ["logs", "photos"].into_iter().chain(wrong.split(' ')).collect();
         assert_eq!(world.ctl(&arguments).await.code, 2, "{wrong}");
     }
-}
-
-#[tokio::test]
-async fn an_older_node_serves_plain_logs_and_never_ignores_a_filter() {
-    let world = World::new().await;
-    let unknown = Failure::new(Code::Usage, "there is no parameter \"app\"");
-    world.fake.state().log_search_failure = Some(unknown);
-    let ran = world.ctl(&["logs", "photos"]).await;
-    assert_eq!((ran.code, ran.out.lines().count()), (0, 2));
-    let ran = world.ctl(&["logs", "photos", "--grep", "x"]).await;
-    assert!(ran.code != 0 && ran.out.is_empty() && ran.err.contains("older version"), "{ran:?}");
 }

@@ -7,7 +7,7 @@ use rung_api::endpoints::{
     ListProviderRecords, ListZones,
 };
 use rung_api::{DnsRecord, DnsZone, Finding, Severity};
-use rung_proto::{Code, Failure};
+use rung_proto::Failure;
 use serde::Serialize;
 
 use super::find;
@@ -34,15 +34,8 @@ pub async fn run(
 ) -> Result<Exit, Trouble> {
     let zones = client.fetch(ListZones).await?;
     let zone = find(zones.clone(), domain)?;
-    let findings = match findings(client, &zone.domain, resolver, offline).await {
-        Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage) => {
-            screen.note("this node runs an older version: CAA, DS and aliases were not checked");
-            Vec::new()
-        }
-        result => result?,
-    };
-    let provider_records =
-        if_supported(client.fetch(ListProviderRecords::new(&zone.domain)).await)?;
+    let findings = findings(client, &zone.domain, resolver, offline).await?;
+    let provider_records = client.fetch(ListProviderRecords::new(&zone.domain)).await?;
     screen.show(
         &Report { zone, provider_records, findings },
         |report| vec![report.zone.domain.clone()],
@@ -68,22 +61,12 @@ async fn findings(
             Some(resolver) => client.fetch(CheckDsRecordAt::new(domain, resolver)).await?,
             None => client.fetch(CheckDsRecord::new(domain)).await?,
         });
-        findings.append(&mut if_supported(match resolver {
-            Some(resolver) => client.fetch(CheckPublishedAt::new(domain, resolver)).await,
-            None => client.fetch(CheckPublished::new(domain)).await,
-        })?);
+        findings.extend(match resolver {
+            Some(resolver) => client.fetch(CheckPublishedAt::new(domain, resolver)).await?,
+            None => client.fetch(CheckPublished::new(domain)).await?,
+        });
     }
     Ok(findings)
-}
-
-/// An empty list if the node is too old for the request. Its operator port returns `Forbidden`.
-fn if_supported<T>(result: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
-    match result {
-        Err(failure) if matches!(failure.code, Code::NotFound | Code::Usage | Code::Forbidden) => {
-            Ok(Vec::new())
-        }
-        result => result,
-    }
 }
 
 fn provider_lines(records: &[DnsRecord]) -> String {

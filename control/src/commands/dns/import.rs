@@ -1,6 +1,5 @@
 //! `ctl dns import`: shows what a zone file changes, and guards against losing records.
 
-use rung_api::endpoints::ListZones;
 use rung_api::{Change, DnsChange, DnsDiff, DnsRead, DnsRecord, DnsText};
 use rung_proto::{Code, Failure};
 
@@ -44,21 +43,11 @@ pub async fn run(screen: &Screen, client: &Client, args: DnsImport) -> Result<Ex
 
 async fn compare(client: &Client, text: &DnsText) -> Result<(DnsRead, DnsDiff), Failure> {
     let mut read = ask(client, text).await?;
-    if let Some(diff) = read.diff.take() {
-        return Ok((read, diff));
-    }
-    // An older node returns no diff.
-    let zones = client.fetch(ListZones).await?;
-    let zone = zones.into_iter().find(|zone| zone.domain == read.domain);
-    let (old, new) = (zone.map(|zone| zone.records).unwrap_or_default(), &read.records);
-    let removed: Vec<DnsRecord> = old.iter().filter(|it| !new.contains(it)).cloned().collect();
-    let diff = DnsDiff {
-        added: new.iter().filter(|it| !old.contains(it)).cloned().collect(),
-        changed: Vec::new(),
-        unchanged: old.len() - removed.len(),
-        removed,
-        wipes: new.is_empty() && !old.is_empty(),
-    };
+    let diff = read.diff.take().ok_or_else(|| {
+        Failure::new(Code::Precondition, "the node did not compare the file with the zone")
+            .because("it runs a version that this ctl does not support")
+            .next("use the ctl of the node's version; nothing was imported")
+    })?;
     Ok((read, diff))
 }
 

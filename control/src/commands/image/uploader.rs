@@ -10,7 +10,7 @@ use rung_image::{
     Config, Engine, Image, ImageError, Layer, LayerCache, Mode, Recipe, RegistryOptions, Source,
     Tree,
 };
-use rung_proto::{Code, Digest, Failure};
+use rung_proto::{Digest, Failure};
 use tokio::sync::watch;
 
 use crate::client::Client;
@@ -22,8 +22,8 @@ use crate::{contexts, meter};
 pub struct Uploader<'a> {
     screen: &'a Screen,
     client: &'a Client,
-    /// The cluster's default for `[image] container`. Old clusters have none.
-    pub container_default: Option<bool>,
+    /// The cluster's default for `[image] container`.
+    pub container_default: bool,
     converter: Converter,
     used: Vec<Digest>,
 }
@@ -62,12 +62,7 @@ impl<'a> Uploader<'a> {
     ) -> Result<Self, Failure> {
         let platforms = client.status().await?.cluster.platforms;
         let architecture = rung_image::architecture(&platforms)?.to_owned();
-        let container_default = match client.fetch(GetContainerDefault::new(app)).await {
-            // An older node reports an unknown path in these ways.
-            Err(failure) if failure.code == Code::NotFound => None,
-            Err(failure) if failure.to_string().contains("serve that request remotely") => None,
-            result => result?,
-        };
+        let container_default = client.fetch(GetContainerDefault::new(app)).await? == Some(true);
         let cache =
             cache_path(app).and_then(|path| serde_json::from_slice(&fs::read(path).ok()?).ok());
         let (app, folder, cache) = (app.to_owned(), folder.to_owned(), cache.unwrap_or_default());
@@ -81,7 +76,7 @@ impl<'a> Uploader<'a> {
 
     /// After a failure, all layers are uploaded.
     async fn stored(&self, digests: Vec<Digest>) -> Vec<Digest> {
-        if digests.is_empty() || self.container_default.is_none() {
+        if digests.is_empty() {
             return Vec::new();
         }
         let digests = digests.into_iter().collect();

@@ -6,14 +6,10 @@ use rung_control_plane::State;
 use rung_host::Host;
 use rung_proto::Digest;
 
-/// The first cluster format with containers, and with images of several layers.
-const CONTAINER_FORMAT: u32 = 18;
-
-/// The default of `[image] container`, if the cluster supports it. A deployed app keeps its mode.
-pub fn container_default(state: &State, app: &str) -> Option<bool> {
+/// The default of `[image] container`. A deployed app keeps its mode.
+pub fn container_default(state: &State, app: &str) -> bool {
     let current = state.apps.get(app).and_then(|app| app.releases.get(&app.current?));
-    (state.format >= CONTAINER_FORMAT)
-        .then(|| current.is_none_or(|release| release.manifest.container().is_some()))
+    current.is_none_or(|release| release.manifest.container().is_some())
 }
 
 /// Returns the layers that need no upload. Like uploaded ones, they have been verified and

@@ -137,7 +137,7 @@ impl NodeRole for WebRole {
                 WebApi::GetReleaseHistory(it) => respond(&it, &releases::history(&state, &it.app)?),
                 WebApi::ListRuns(it) => respond(&it, &releases::runs(&state, &it.app)?),
                 WebApi::GetContainerDefault(it) => {
-                    respond(&it, &images::container_default(&state, &it.app))
+                    respond(&it, &Some(images::container_default(&state, &it.app)))
                 }
                 WebApi::ReuseLayers(it) => {
                     respond(&it, &images::reuse(host, &state, &it.app, request.body(&it)?).await)
