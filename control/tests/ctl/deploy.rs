@@ -165,3 +165,15 @@ async fn a_manifest_file_is_never_replaced_by_the_one_beside_it() {
     let ran = world.ctl(&deploy).await;
     assert!(ran.code == 0 && ran.err.contains("packed staging:"), "{ran:?}");
 }
+
+#[tokio::test]
+async fn a_list_of_manifests_is_refused_and_each_manifest_can_be_deployed() {
+    let world = World::new().await;
+    let folder = world.app_folder();
+    fs::write(folder.join("rung-project.toml"), "manifests = ['db.toml', 'rung.toml']").unwrap();
+    let ran = world.ctl(&["deploy", folder.to_str().unwrap()]).await;
+    assert!(ran.code == 2 && ran.err.contains("`ctl deploy rung.toml`"), "{ran:?}");
+    assert_eq!(changes(&world), []);
+    let ran = world.ctl(&["deploy", folder.join("rung.toml").to_str().unwrap()]).await;
+    assert_eq!((ran.code, changes(&world)), (0, vec![DEPLOY]));
+}
