@@ -106,11 +106,10 @@ pub(crate) fn at_home(name: &str, dc: &str, state: &State, view: &View) -> Progr
     moving.map_or(Progress::Reached, |it| Progress::Waiting(it.what))
 }
 
-/// The apps whose requests cross the distance more than once, or that have several caches.
+/// The apps whose requests cross the distance more than once.
 pub fn findings(state: &State, view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     let dc = |node: NodeId| Some(state.nodes.get(&node)?.dc.as_str());
-    let caches = BTreeSet::from_iter(state.role(Role::Cache).owners.into_keys().filter_map(dc));
     for app in state.apps.values() {
         let (name, Some(manifest)) = (&app.name, app.current_manifest()) else { continue };
         let mut warn = |check: &str, message, next: &str| {
@@ -146,19 +145,6 @@ pub fn findings(state: &State, view: &View) -> Vec<Finding> {
                 "home",
                 message,
                 "set serve = \"home\" or \"nearest\" under [web]; without [web], run `ctl app home`",
-            );
-        }
-        let is_implied =
-            manifest.cache.is_some_and(|it| !it.has_scope && it.scope == CacheScope::DataCenter);
-        if is_implied && caches.len() > 1 && state.format >= Regions::FORMAT {
-            let message = format!(
-                "{name} has a cache in each of {} data centers, and a write changes only one",
-                caches.len()
-            );
-            warn(
-                "cache",
-                message,
-                "set scope = \"cluster\" under [cache], which empties it, or keep this with \"dc\"",
             );
         }
     }

@@ -3,7 +3,6 @@
 
 mod attach;
 mod container_network;
-mod corrections;
 mod cron;
 mod images;
 mod metrics;
@@ -168,7 +167,6 @@ impl NodeRole for WebRole {
             status::limit_findings(state, view),
             unsaved::findings(state, view),
             cron::findings(state),
-            corrections::findings(state),
             volumes::findings(state, view),
         ]
         .concat()
