@@ -174,7 +174,7 @@ impl Node {
         let config = ReplicaConfig { app: "app".to_owned(), limit: MEMORY, seed: 7, journal };
         let replica = Replica::new(shard, config);
         replica.set_format(rung_proto::format::FORMAT);
-        let supervisor = supervise(&replica);
+        let supervisor = supervise(&replica, &server);
         Self { id, address, replica, supervisor, server, base }
     }
 
@@ -185,13 +185,15 @@ impl Node {
     /// Discards the memory of the replica, which then loads the log.
     pub async fn reload(&mut self) {
         self.supervisor.stop(TIMEOUT).await;
-        self.supervisor = supervise(&self.replica);
+        self.supervisor = supervise(&self.replica, &self.server);
     }
 }
 
-fn supervise(replica: &Replica) -> Supervisor {
+/// The replica runs on its app's thread, as in a node. On the test's runtime, its wait for a slow
+/// script would block a thread that Raft needs.
+fn supervise(replica: &Replica, server: &Server) -> Supervisor {
     let supervisor = Supervisor::root(Actors::new());
-    supervisor.spawn(replica.actor(), drop).keep();
+    supervisor.spawn(replica.actor().on(server.replica_runtime("app").clone()), drop).keep();
     supervisor
 }
 
