@@ -106,6 +106,7 @@ fn parse_tokens(
     text: &str,
     positions: &Positions<'_>,
 ) -> Result<Statement, SqlError> {
+    dialect::check_numbers(&tokens, positions)?;
     let own_text = positions.slice(text, &tokens);
     let mut cursor = Tokens::new(tokens, text, positions);
     if let Some((kind, body)) = commands::parse(&mut cursor)? {

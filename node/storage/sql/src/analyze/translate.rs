@@ -477,23 +477,6 @@ fn reference(found: Found, scope: Scope<'_>) -> Result<Expression, SqlError> {
 fn number(digits: &str) -> Result<Expression, SqlError> {
     let digits = digits.replace('_', "");
     let digits = digits.as_str();
-    let (sign, unsigned) = match digits.strip_prefix('-') {
-        Some(unsigned) => ("-", unsigned),
-        None => ("", digits),
-    };
-    let radix = match unsigned.get(..2) {
-        Some("0x" | "0X") => 16,
-        Some("0o" | "0O") => 8,
-        Some("0b" | "0B") => 2,
-        _ => 10,
-    };
-    if radix != 10 {
-        // PostgreSQL 15 reads 0x10 as 0 with the alias x10.
-        return Err(SqlError::new(
-            SqlState::SYNTAX_ERROR,
-            format!("trailing junk after numeric literal at or near \"{unsigned}\""),
-        ));
-    }
     let base = if digits.parse::<i32>().is_ok() {
         PgType::Int4
     } else if digits.parse::<i64>().is_ok() {
@@ -501,13 +484,7 @@ fn number(digits: &str) -> Result<Expression, SqlError> {
     } else {
         PgType::Numeric
     };
-    if unsigned.ends_with(|last: char| last.is_ascii_alphabetic()) {
-        return Err(SqlError::new(
-            SqlState::SYNTAX_ERROR,
-            format!("trailing junk after numeric literal at or near \"{unsigned}\""),
-        ));
-    }
-    Ok(Expression::literal(format!("{sign}{unsigned}"), base))
+    Ok(Expression::literal(digits, base))
 }
 
 pub(super) fn truth(sql: String) -> Expression {

@@ -7,6 +7,7 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
 use super::tokens::{Positions, is_keyword};
+use crate::{SqlError, SqlState};
 
 const BASE: PostgreSqlDialect = PostgreSqlDialect {};
 
@@ -131,4 +132,24 @@ pub(super) fn regroup_operators(
         }
     }
     result
+}
+
+/// Rejects a number that touches a name. sqlparser would read `0b101` as 0 with the alias `b101`.
+pub(super) fn check_numbers(tokens: &[TokenWithSpan], source: &Positions) -> Result<(), SqlError> {
+    for (at, token) in tokens.iter().enumerate() {
+        let Token::Number(_, has_suffix) = token.token else { continue };
+        let name = tokens.get(at + 1).filter(|next| {
+            next.span.start == token.span.end
+                && matches!(&next.token, Token::Word(word) if word.quote_style.is_none())
+        });
+        if has_suffix || name.is_some() {
+            let name = name.map(ToString::to_string).unwrap_or_default();
+            let message =
+                format!("trailing junk after numeric literal at or near \"{token}{name}\"");
+            let mut error = SqlError::new(SqlState::SYNTAX_ERROR, message);
+            error.position = source.character(token.span.start);
+            return Err(error);
+        }
+    }
+    Ok(())
 }
