@@ -375,6 +375,8 @@ fn type_literal(base: &PgType) -> String {
 
 fn cast_sql(sql: &str, from: &PgType, to: &PgType) -> String {
     use PgType as T;
+    let generic = || format!("rung_cast({sql}, {}, {}, -1)", type_literal(from), type_literal(to));
+    let is_text = |base: &T| category(base.element().unwrap_or(base)) == Category::Text;
     match (from, to) {
         (T::Int2, T::Int4 | T::Int8)
         | (T::Int4, T::Int8)
@@ -405,7 +407,17 @@ fn cast_sql(sql: &str, from: &PgType, to: &PgType) -> String {
         (T::Regtype, T::Text | T::Varchar | T::Name) => format!("rung_regtype_text({sql})"),
         (T::Regproc, T::Text | T::Varchar | T::Name) => format!("rung_regproc_text({sql})"),
         (T::Regnamespace, T::Text | T::Varchar | T::Name) => format!("rung_schema_name({sql})"),
-        _ => format!("rung_cast({sql}, {}, {}, -1)", type_literal(from), type_literal(to)),
+        (from, T::Char) if from.is_named_oid() => {
+            cast_sql(&cast_sql(sql, from, &T::Text), &T::Text, to)
+        }
+        (T::Array(element), _) if element.is_named_oid() && is_text(to) => {
+            let names = format!("rung_names_of_oids({sql}, {})", type_literal(element));
+            cast_sql(&names, &T::Array(Box::new(T::Text)), to)
+        }
+        (_, T::Array(element)) if element.is_named_oid() && is_text(from) => {
+            format!("rung_oids_of_names({}, {})", generic(), type_literal(element))
+        }
+        _ => generic(),
     }
 }
 

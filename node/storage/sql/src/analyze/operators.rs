@@ -332,7 +332,8 @@ impl Analyzer<'_> {
         let mut texts = Vec::with_capacity(arguments.len());
         for (argument, base) in arguments.into_iter().zip(&resolved.arguments) {
             let target = TypeUse { base: base.clone(), modifier: -1 };
-            let converted = self.convert(argument, &target, Conversion::Implicit)?;
+            // Only the name of an OID alias needs more than an implicit conversion.
+            let converted = self.convert(argument, &target, Conversion::Assignment)?;
             texts.push(self.sql_of(converted)?);
         }
         Ok(texts)

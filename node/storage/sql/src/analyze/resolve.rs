@@ -12,6 +12,24 @@ pub(crate) struct Resolved<'s> {
     pub result: PgType,
 }
 
+impl Resolved<'_> {
+    /// A function that prints values of any type gets the names of OID aliases, such as
+    /// `regclass`, because it cannot read the catalog.
+    fn with_names(mut self) -> Self {
+        let declared = &self.signature.arguments;
+        let prints = matches!(self.result, PgType::Text | PgType::Json | PgType::Jsonb);
+        for (index, base) in self.arguments.iter_mut().enumerate().filter(|_| prints) {
+            match (declared.get(index).or(declared.last()), &mut *base) {
+                (Some(SignatureType::Is(_)), _) => {}
+                (_, PgType::Array(element)) if element.is_named_oid() => **element = PgType::Text,
+                (_, base) if base.is_named_oid() => *base = PgType::Text,
+                _ => {}
+            }
+        }
+        self
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     None,
@@ -32,7 +50,7 @@ pub(crate) fn resolve<'s>(
     let mut possible: Vec<Resolved<'s>> =
         candidates.filter_map(|signature| bind(signature, arguments)).collect();
     if let Some(exact) = exact_match(&possible, arguments, is_operator) {
-        return Ok(possible.swap_remove(exact));
+        return Ok(possible.swap_remove(exact).with_names());
     }
     possible.retain(|candidate| {
         let mut pairs = arguments.iter().zip(&candidate.arguments);
@@ -54,7 +72,7 @@ pub(crate) fn resolve<'s>(
         possible.dedup_by(|a, b| a.arguments == b.arguments);
     }
     match possible.len() {
-        1 => Ok(possible.swap_remove(0)),
+        1 => Ok(possible.swap_remove(0).with_names()),
         0 => Err(Failure::None),
         _ => Err(Failure::Ambiguous),
     }

@@ -5,6 +5,7 @@ use rusqlite::functions::{Context as Call, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
 use super::objects::indexes_of;
+use super::oid_names::{map_array, name_of_oid, resolve_names};
 use super::{System, definitions, privileges, qualified, relations, types};
 use crate::functions::raise;
 use crate::schema::names::quote_if_needed;
@@ -140,6 +141,8 @@ const CALLS: &[Function] = &[
     ("rung_description", 3, description),
     ("rung_to_regclass", 2, to_regclass),
     ("rung_regclass_text", 1, regclass_text),
+    ("rung_names_of_oids", 2, |call, system| map_elements(call, system, name_of_oid)),
+    ("rung_oids_of_names", 2, |call, system| map_elements(call, system, resolve_names)),
     ("rung_to_regtype", 2, to_regtype),
     ("rung_to_regproc", 2, to_regproc),
     ("rung_regproc_text", 1, |call, _| {
@@ -466,6 +469,17 @@ fn to_regclass(call: &Call<'_>, system: &System) -> Outcome {
 fn regclass_text(call: &Call<'_>, system: &System) -> Outcome {
     let Some(oid) = integer(call, 0) else { return Ok(Value::Null) };
     Ok(Value::Text(relation_text(&system.catalog(), oid)))
+}
+
+/// The arguments are an array and the name of an OID alias.
+fn map_elements(
+    call: &Call<'_>,
+    system: &System,
+    convert: fn(Value, &PgType, &Catalog) -> Outcome,
+) -> Outcome {
+    let (alias, catalog) = (text(call, 1).and_then(PgType::from_name), system.catalog());
+    let Some((stored, alias)) = text(call, 0).zip(alias) else { return Ok(Value::Null) };
+    map_array(stored, |item| convert(item, &alias, &catalog))
 }
 
 /// What is shown for the oid of a relation.

@@ -19,10 +19,7 @@ pub(crate) fn resolve_names(
         PgType::Regclass => Ok(relation_oid(catalog, text)?.into()),
         PgType::Regtype => Ok(type_use(&parse_type(text)?)?.base.oid().into()),
         PgType::Array(element) if element.is_named_oid() => {
-            let mut array = ArrayValue::from_stored(text)?;
-            let items = array.items.drain(..).map(|item| resolve_names(item, element, catalog));
-            array.items = items.collect::<Result<_, _>>()?;
-            Ok(Value::Text(array.to_stored()))
+            map_array(text, |item| resolve_names(item, element, catalog))
         }
         _ if base.is_named_oid() => Err(SqlError::not_supported(
             format!("a name as a parameter or array element of type {}", base.name()),
@@ -30,6 +27,25 @@ pub(crate) fn resolve_names(
         )),
         _ => Ok(value),
     }
+}
+
+/// The inverse of [`resolve_names`] for one value.
+pub(super) fn name_of_oid(
+    value: Value,
+    base: &PgType,
+    catalog: &Catalog,
+) -> Result<Value, SqlError> {
+    let Value::Integer(oid) = value else { return Ok(value) };
+    Ok(Value::Text(name_shown(catalog, base, oid).unwrap_or_else(|| oid.to_string())))
+}
+
+pub(super) fn map_array(
+    stored: &str,
+    convert: impl Fn(Value) -> Result<Value, SqlError>,
+) -> Result<Value, SqlError> {
+    let mut array = ArrayValue::from_stored(stored)?;
+    array.items = array.items.drain(..).map(convert).collect::<Result<_, _>>()?;
+    Ok(Value::Text(array.to_stored()))
 }
 
 /// Like [`encode_text`], but writes each OID alias as the name of its object.
