@@ -11,7 +11,7 @@ mod temporary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -214,9 +214,9 @@ pub(super) async fn load(
         writeln!(script, "{ANALYZE};\nCOMMIT;")
             .and_then(|()| script.rewind())
             .map_err(file_error)?;
-        let (input, psql) = io::pipe().map_err(file_error)?;
+        let (psql, input) = stream::channel()?;
         let (replaced, fed) = tokio::join!(
-            replace(home, &at, database, &mapping.roles, (input.into(), "ROLLBACK"), consume),
+            replace(home, &at, database, &mapping.roles, (input, "ROLLBACK"), consume),
             stream.feed(home, backup, (script, gap), psql)
         );
         replaced.and(fed)

@@ -1,11 +1,14 @@
 //! Loads a dump while `pg_dump` is still writing it.
 //!
 //! A dump begins with its table of contents, which has all definitions. That part is saved, and
-//! becomes a script like any other dump. The rows follow it, and pass from the pipe through
+//! becomes a script like any other dump. The rows follow it, and pass from `pg_dump` through
 //! `pg_restore` into a gap in that script, so they are never written to a file.
 
 use std::fs::File;
-use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::io::{self, BufReader, Read, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,18 +19,27 @@ use crate::Problem;
 use crate::server::home::Home;
 use crate::server::process::run;
 
-/// Half of a pipe's capacity, so that the programs on both sides stay busy.
-const CHUNK_BYTES: usize = 32 << 10;
+/// About a third of a socket's capacity, so that the programs on both sides stay busy.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Connects this process with a program's standard input or output.
+///
+/// PostgreSQL's programs read 4 KiB at a time. A full pipe would wake its writer at each read, and
+/// those wakeups preempt the server. A socket wakes its writer only once it is nearly empty.
+pub(super) fn channel() -> Result<(UnixStream, Stdio), Problem> {
+    let (own, program) = UnixStream::pair().map_err(file_error)?;
+    Ok((own, OwnedFd::from(program).into()))
+}
 
 /// The output of `pg_dump`. While it exists, a failed load does not also fail that program.
 pub struct Stream {
-    dump: PipeReader,
+    dump: UnixStream,
     pub loaded_bytes: Arc<AtomicU64>,
 }
 
 impl Stream {
-    pub fn new() -> Result<(Self, PipeWriter), Problem> {
-        let (dump, output) = io::pipe().map_err(file_error)?;
+    pub fn new() -> Result<(Self, Stdio), Problem> {
+        let (dump, output) = channel()?;
         Ok((Self { dump, loaded_bytes: Arc::default() }, output))
     }
 
@@ -58,17 +70,16 @@ impl Stream {
         home: &Home,
         start: &File,
         (mut script, Gap { offset, ids }): (File, Gap),
-        mut psql: PipeWriter,
+        mut psql: UnixStream,
     ) -> Result<(), Problem> {
-        let (input, mut pipe) = io::pipe().map_err(file_error)?;
-        let (rows, output) = io::pipe().map_err(file_error)?;
+        let ((mut restore, input), (rows, output)) = (channel()?, channel()?);
         let mut command = pg_restore(home, start)?;
         command.args(["--no-owner", "--section=data"]).stdin(input).stdout(output);
         let (start, dump, bytes) =
             (start.try_clone(), self.dump.try_clone(), Arc::clone(&self.loaded_bytes));
         // If this fails, `pg_restore` reports an incomplete dump.
         spawn_blocking(move || {
-            io::copy(&mut start?, &mut pipe).and_then(|_| io::copy(&mut dump?, &mut pipe))
+            io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, start?.chain(dump?)), &mut restore)
         });
         let relay = spawn_blocking(move || {
             io::copy(&mut (&script).take(offset), &mut psql)?;
