@@ -29,6 +29,6 @@ pub fn read_bytes(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-fn unreadable(path: &Path, why: String) -> Failure {
+pub fn unreadable(path: &Path, why: String) -> Failure {
     Failure::new(Code::Usage, format!("{} cannot be read", path.display())).because(why)
 }

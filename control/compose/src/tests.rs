@@ -5,7 +5,7 @@ use rung_bundle::build::Source;
 use super::*;
 
 /// Each case has `== PATH` sections and `>` lines, whose text must occur in the result. The text of
-/// a `>!` line must not. The files are read with a BOM and CRLF.
+/// a `>!` line must not. The files are read with a BOM and CRLF, and the YAML also as UTF-16.
 #[test]
 fn each_project_is_resolved_or_refused() {
     let mut failures = Vec::new();
@@ -14,8 +14,17 @@ fn each_project_is_resolved_or_refused() {
         let files = input.split("\n== ").skip(1).map(|it| it.split_once('\n').unwrap());
         let files: Vec<_> =
             files.map(|it| (it.0, format!("\u{feff}{}", it.1.replace('\n', "\r\n")))).collect();
-        let files: BTreeMap<_, _> = files.iter().map(|it| (it.0, it.1.as_bytes())).collect();
-        let output = read(&files).map_or_else(|it| it.to_string(), |(text, it)| text + &json(&it));
+        let [output, from_utf16] = [false, true].map(|is_utf16| {
+            let encode = |(name, text): &(&str, String)| match is_utf16 && name.ends_with("ml") {
+                true => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                false => text.clone().into_bytes(),
+            };
+            let contents: Vec<Vec<u8>> = files.iter().map(encode).collect();
+            let files: BTreeMap<_, _> =
+                files.iter().map(|it| it.0).zip(contents.iter().map(Vec::as_slice)).collect();
+            read(&files).map_or_else(|it| it.to_string(), |(text, it)| text + &json(&it))
+        });
+        assert_eq!(from_utf16, output);
         let wrong = expected
             .split("\n>")
             .filter(|it| output.contains(it[1..].trim()) == it.starts_with('!'));

@@ -1,9 +1,6 @@
 //! `ctl db import`.
 
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Read};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rung_api::endpoints::{GetImport, PlanImport, SubmitImport};
@@ -17,6 +14,7 @@ use crate::args::{ChangeOptions, DbImportArguments, Patience};
 use crate::client::Client;
 use crate::commands::login::prompt;
 use crate::deletion::Deletion;
+use crate::files::read_text;
 use crate::mutation;
 use crate::output::{Exit, Screen, Trouble};
 use crate::render::text::{bytes, clean};
@@ -26,7 +24,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may be silent, or a problem may last, before the command returns.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
-const MAX_FILE_BYTES: u64 = 128 << 10;
 
 pub async fn run(
     screen: &Screen,
@@ -90,7 +87,7 @@ async fn request(screen: &Screen, arguments: &DbImportArguments) -> Result<Impor
         });
     };
     let password = match &arguments.password_file {
-        Some(path) => read(path)?.trim_end_matches('\n').to_owned(),
+        Some(path) => read_text(path)?.trim_end_matches('\n').to_owned(),
         None if screen.can_prompt() => prompt("Password of the source").await.map_err(|error| {
             Failure::new(Code::Usage, "the password cannot be read").because(error)
         })?,
@@ -99,7 +96,7 @@ async fn request(screen: &Screen, arguments: &DbImportArguments) -> Result<Impor
     let options = ImportOptions {
         id: RandomState::new().hash_one(&source),
         source,
-        ca: arguments.ca.as_deref().map(read).transpose()?,
+        ca: arguments.ca.as_deref().map(read_text).transpose()?,
         plain: arguments.plain,
         keep_roles: arguments.keep_roles,
         replace: arguments.replace,
@@ -109,19 +106,6 @@ async fn request(screen: &Screen, arguments: &DbImportArguments) -> Result<Impor
         rehearse: arguments.dry_run,
     };
     Ok(ImportRequest::Start { options, password })
-}
-
-fn read(path: &Path) -> Result<String, Failure> {
-    let mut contents = Vec::new();
-    let result = if path == Path::new("-") {
-        io::stdin().take(MAX_FILE_BYTES).read_to_end(&mut contents)
-    } else {
-        File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut contents))
-    };
-    let text = result.and_then(|_| rung_bundle::text::decode(&contents).map_err(io::Error::other));
-    text.map_err(|error| {
-        Failure::new(Code::Usage, format!("{} cannot be read", path.display())).because(error)
-    })
 }
 
 /// Prints a plan, and fails if it has a problem.

@@ -89,7 +89,7 @@ impl<'a> Project<'a> {
     /// ASCII, so an unknown encoding does no harm.
     pub fn text(&self, path: &str) -> String {
         let bytes = self.source.read(path).ok().flatten().unwrap_or_default();
-        let text = text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
+        let (text, _) = text::decode_lossy(&bytes);
         let is_comment = |line: &str| ["#", "//", "* "].iter().any(|it| line.starts_with(it));
         text.split_inclusive('\n').filter(|line| !is_comment(line.trim_start())).collect()
     }

@@ -5,6 +5,8 @@
 pub enum CertificateError {
     #[error("the file contains no certificate or private key in PEM or DER")]
     UnknownFormat,
+    #[error("the file is neither DER nor text (line {}: {})", .0.line, .0.cause)]
+    NotText(rung_text::TextError),
     #[error("the file is larger than 1 MiB, or has more than 64 certificates and keys")]
     TooLarge,
     #[error("the PEM section that begins on line {line} is incomplete or damaged")]
@@ -46,6 +48,7 @@ impl CertificateError {
             Self::UnknownFormat | Self::TooLarge | Self::NoCertificate | Self::SigningRequest => {
                 "specify the certificate that the CA issued, and its private key"
             }
+            Self::NotText(_) => "download the file again, or save it as UTF-8",
             Self::DamagedSection { .. } => "copy or download the file again",
             Self::Pkcs12 => "convert it to PEM: `openssl pkcs12 -in FILE -nodes -out site.pem`",
             Self::EncryptedKey => "decrypt it: `openssl pkey -in FILE -out site.key`",

@@ -32,7 +32,10 @@ impl Material {
         if der::is_pkcs12(file) || der::sequences(file).is_some() {
             return self.add_der(file);
         }
-        let text = pem::ascii(file);
+        let (text, error) = rung_text::decode_lossy(file);
+        if let Some(error) = error.filter(rung_text::TextError::affects_ascii) {
+            return Err(CertificateError::NotText(error));
+        }
         let sections: Vec<Section<'_>> = pem::sections(&text).collect();
         if sections.is_empty() {
             return self.add_der(&pem::decode(&text).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! PEM, read regardless of encoding, indentation and line breaks.
+//! PEM, read regardless of indentation and line breaks.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
@@ -13,12 +13,6 @@ pub(crate) struct Section<'a> {
     pub line: usize,
     /// `None` if the matching `END` is missing.
     pub body: Option<&'a str>,
-}
-
-/// The ASCII characters of a file. PEM has no others, so this reads UTF-16, byte order marks,
-/// no-break spaces and comments in any encoding, even mixed by concatenation.
-pub(crate) fn ascii(bytes: &[u8]) -> String {
-    bytes.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect()
 }
 
 pub(crate) fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
@@ -36,7 +30,7 @@ pub(crate) fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
 /// Decodes base64 with any white space, including the escaped line breaks of JSON strings.
 pub(crate) fn decode(body: &str) -> Option<Vec<u8>> {
     let mut body = body.replace("\\r", "").replace("\\n", "");
-    body.retain(|letter| !letter.is_ascii_whitespace());
+    body.retain(|letter| letter.is_ascii_graphic());
     BASE64_STANDARD_NO_PAD.decode(body.trim_end_matches('=')).ok()
 }
 

@@ -92,6 +92,9 @@ fn spacing_and_encodings_do_not_matter() {
     site.expect(&[marked.as_bytes()]);
     for unit in [u16::to_le_bytes, u16::to_be_bytes] {
         site.expect(&[&marked.encode_utf16().flat_map(unit).collect::<Vec<u8>>()]);
+        let appended: Vec<u8> = site.chain().encode_utf16().flat_map(unit).collect();
+        let error = read(&[&[text.as_bytes(), &appended].concat()]).unwrap_err();
+        assert!(error.to_string().contains("zero byte"), "{error}");
     }
     site.expect(&[&[b"Bag Attributes\n friendlyName: M\xfcller\n", text.as_bytes()].concat()]);
     let key = site.key.serialize_pem();

@@ -71,11 +71,17 @@ impl Server {
 async fn a_private_ca_is_trusted_from_a_file_or_a_directory() {
     let (server, directory) = (Server::new().await, tempfile::tempdir().unwrap());
     let (file, junk) = (directory.path().join("1a2b3c4d.0"), directory.path().join("README"));
-    fs::write(&file, format!("\u{feff}{}", server.pem.replace('\n', "\r\n"))).unwrap();
-    fs::write(&junk, "no certificate").unwrap();
     let unset = Environment::default();
+    let marked = format!("\u{feff}{}", server.pem.replace('\n', "\r\n"));
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&file, &utf16[2..]).unwrap();
+    assert!(matches!(Connector::new(Trust::SystemAnd(&file), &unset), Err(TrustError::NotText(_))));
+    for bytes in [utf16, [b"# M\xfcller\n", server.pem.as_bytes()].concat(), marked.into()] {
+        fs::write(&file, bytes).unwrap();
+        server.direct(Trust::SystemAnd(&file), &unset).await.unwrap();
+    }
+    fs::write(&junk, "no certificate").unwrap();
     assert!(matches!(server.direct(Trust::System, &unset).await, Err(ConnectError::Tls(_))));
-    server.direct(Trust::SystemAnd(&file), &unset).await.unwrap();
     let by_file = Environment { cert_file: Some(file), ..unset.clone() };
     server.direct(Trust::System, &by_file).await.unwrap();
     let cert_dirs = vec![directory.path().join("missing"), directory.path().to_owned()];

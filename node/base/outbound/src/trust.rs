@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use rung_text::TextError;
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -36,6 +37,8 @@ pub enum Trust<'a> {
 pub enum TrustError {
     #[error(transparent)]
     Unreadable(#[from] io::Error),
+    #[error(transparent)]
+    NotText(#[from] TextError),
     #[error("it contains no certificate")]
     Empty,
     #[error(transparent)]
@@ -47,7 +50,7 @@ impl Trust<'_> {
         let (mut roots, required) = match self {
             Self::System => return Ok(system(environment)),
             Self::SystemAnd(path) => (system(environment), read(path)?),
-            Self::Only(pem) => (RootCertStore::empty(), pem.as_bytes().to_vec()),
+            Self::Only(pem) => (RootCertStore::empty(), pem.to_owned()),
         };
         match add(&mut roots, &required) {
             0 => Err(TrustError::Empty),
@@ -70,15 +73,15 @@ fn system(environment: &Environment) -> RootCertStore {
     roots
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+fn read(path: &Path) -> Result<String, TrustError> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    let (pem, error) = rung_text::decode_lossy(&bytes);
+    error.filter(TextError::affects_ascii).map_or(Ok(pem), |error| Err(error.into()))
 }
 
 /// Returns the number of usable certificates.
-fn add(roots: &mut RootCertStore, pem: &[u8]) -> usize {
-    // PEM is ASCII, so this removes byte order marks and converts UTF-16.
-    let pem: Vec<u8> = pem.iter().copied().filter(|byte| (1..0x80).contains(byte)).collect();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok)).0
+fn add(roots: &mut RootCertStore, pem: &str) -> usize {
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
+    roots.add_parsable_certificates(certificates).0
 }

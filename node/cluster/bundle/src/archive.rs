@@ -142,7 +142,7 @@ pub fn find_manifest<R: Read>(bundle: R, limits: &Limits) -> Result<Manifest, Ar
         _ => Ok(()),
     });
     match text {
-        Some(text) => Ok(read_manifest(&text)?),
+        Some(text) => Ok(read_manifest(&rung_text::stored(&text))?),
         None => Err(stopped.err().unwrap_or(ArchiveError::NoManifest)),
     }
 }
@@ -319,7 +319,7 @@ impl Walk {
                 return Err(entry_error(path, "the manifest is longer than 64 KiB"));
             }
             entry.read_to_end(&mut held).map_err(ArchiveError::Damaged)?;
-            self.manifest = Some(read_manifest(&held)?);
+            self.manifest = Some(read_manifest(&rung_text::stored(&held))?);
         }
         let mut chain = Read::chain(held.as_slice(), &mut *entry);
         let mut content = Exact { inner: &mut chain, left: size };

@@ -180,7 +180,7 @@ impl Plan {
 /// # Errors
 /// As [`plan_source`].
 pub fn plan(folder: &Path, build: &Build) -> Result<Plan, PlanError> {
-    plan_source(&Folder(folder), build.command.as_deref())
+    plan_source(&source::Stored(Folder(folder)), build.command.as_deref())
 }
 
 /// Plans a build that runs `command`, or else the steps detected in `source`.

@@ -205,15 +205,15 @@ impl<'a> Access<'a> {
     }
 }
 
-/// `None` if a directory's file is unreadable or too large.
+/// `None` if a directory's file is unreadable, too large, or broken UTF-16.
 fn read(directory: &Path) -> Option<String> {
     let (path, mut bytes) = (directory.join(".htaccess"), Vec::new());
     if path.is_file() {
         File::open(path).ok()?.take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
     }
-    // Comments are often in Latin-1.
-    let lossy = |_| String::from_utf8_lossy(&bytes).into_owned();
-    (bytes.len() as u64 != MAX_BYTES).then(|| crate::text::decode(&bytes).unwrap_or_else(lossy))
+    let (text, error) = rung_text::decode_lossy(&rung_text::stored(&bytes));
+    let is_broken = error.is_some_and(|it| it.cause == rung_text::Cause::BrokenUtf16);
+    (bytes.len() as u64 != MAX_BYTES && !is_broken).then_some(text)
 }
 
 /// Calls `judge` with the rules of one `.htaccess` file for a file in its directory.
@@ -287,6 +287,25 @@ mod tests {
             "<IfModule mod_authz_core.c>; Require all denied; </IfModule>",
         ] {
             assert_eq!(line(rules), None, "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_stored_denial_applies_in_any_encoding() {
+        let folder = tempfile::tempdir().unwrap();
+        let rules = "<Files a>\r\nDeny from all\r\n</Files>\r\n";
+        let utf16: Vec<u8> = rules.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let request = Request::new(http::Request::new(()).into_parts().0, VISITOR);
+        for (bytes, denies_all) in [
+            ([b"# f\xfcr\n", rules.as_bytes()].concat(), false),
+            ([rules.as_bytes(), b"\0"].concat(), false),
+            ([b"\xff\xfe", &utf16[..]].concat(), false),
+            ([b"\xff\xfe", &utf16[..], b"\nDeny from all\n"].concat(), true),
+            (utf16, false),
+        ] {
+            std::fs::write(folder.path().join(".htaccess"), &bytes).unwrap();
+            let denied = [b"a", b"b"].map(|it| Access::open(folder.path(), &request, it).denies());
+            assert_eq!(denied, [true, denies_all], "{}", bytes.escape_ascii());
         }
     }
 

@@ -27,7 +27,6 @@ pub mod pack;
 pub mod schedule;
 mod scripts;
 pub mod store;
-pub mod text;
 pub mod unpack;
 pub mod writer;
 
@@ -39,5 +38,6 @@ pub use manifest::{
     check_name, check_variable, parse_manifest, parse_size, size_in_bytes,
 };
 pub use pack::{PackError, Packed, pack, pack_to_vec, pack_with};
+pub use rung_text as text;
 pub use store::{Incoming, Store, StoreError};
 pub use unpack::{Owner, unpack};

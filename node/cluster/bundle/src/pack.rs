@@ -64,6 +64,8 @@ pub enum PackError {
          django.views.static.serve in urls.py"
     )]
     PublicUploads(String),
+    #[error("the access rules in {path} cannot be read: {source}")]
+    NotText { path: String, source: text::TextError },
     #[error("{0} is neither a file, a directory nor a symbolic link")]
     Special(PathBuf),
     #[error("the name of {0} is not UTF-8")]

@@ -233,7 +233,7 @@ impl Inspection<'_> {
 pub(crate) fn read_start(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
     File::open(path).ok()?.take(MAX_SOURCE_BYTES).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    Some(rung_bundle::text::decode_lossy(&bytes).0)
 }
 
 fn is_within(path: &Path, directories: &[String]) -> bool {

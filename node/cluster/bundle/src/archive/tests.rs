@@ -89,6 +89,19 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
+fn a_stored_manifest_may_be_utf16_without_a_bom() {
+    let bytes: Vec<u8> = MANIFEST.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert!(read_manifest(&bytes).unwrap_err().message.contains("zero byte"));
+    let (mut bundle, limits) = (Vec::new(), Limits::default());
+    let mut writer = crate::writer::Writer::new(&mut bundle, &limits).unwrap();
+    writer.file("rung.toml", false, bytes.len() as u64, bytes.as_slice()).unwrap();
+    writer.finish().unwrap();
+    let manifest = crate::parse_manifest(MANIFEST).unwrap();
+    assert_eq!(find_manifest(bundle.as_slice(), &limits).unwrap(), manifest);
+    assert_eq!(inspect(bundle.as_slice(), &limits).unwrap().manifest, Some(manifest));
+}
+
+#[test]
 fn an_honest_bundle_unpacks() {
     let forger = Forger::with_manifest()
         .directory("bin/")

@@ -60,6 +60,23 @@ impl Source for Folder<'_> {
     }
 }
 
+/// An unpacked bundle, whose files [`text::stored`] completes.
+pub(super) struct Stored<'a>(pub Folder<'a>);
+
+impl Source for Stored<'_> {
+    fn read(&self, path: &str) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.0.read(path)?.map(|bytes| text::stored(&bytes).into_owned()))
+    }
+
+    fn has(&self, path: &str) -> bool {
+        self.0.has(path)
+    }
+
+    fn list(&self, directory: &str) -> Vec<String> {
+        self.0.list(directory)
+    }
+}
+
 /// A source in memory: contents by path.
 impl Source for BTreeMap<&str, &[u8]> {
     fn read(&self, path: &str) -> io::Result<Option<Vec<u8>>> {
@@ -170,6 +187,15 @@ pub(super) fn resolve(directory: &str, path: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stored_source_may_be_utf16_without_a_bom() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join(".nvmrc"), b"2\x006\x00").unwrap();
+        let read = |source: &dyn Source| source.text(".nvmrc");
+        assert!(read(&Folder(folder.path())).unwrap_err().to_string().contains("zero byte"));
+        assert_eq!(read(&Stored(Folder(folder.path()))).unwrap().unwrap(), "26");
+    }
 
     #[test]
     fn oversized_files_get_a_short_refusal() {

@@ -95,7 +95,7 @@ impl GitIgnore {
     /// Whether Git ignores a path in the app's folder. Query parents before their children.
     ///
     /// # Errors
-    /// When a `.gitignore` is unreadable, too large, or has an unsupported pattern.
+    /// When a `.gitignore` is unreadable, too large, not text, or has an unsupported pattern.
     pub fn excludes(&mut self, path: &str, is_directory: bool) -> Result<bool, PackError> {
         if self.tracked.contains(path) {
             return Ok(false);
@@ -158,10 +158,9 @@ fn read(path: &Path) -> Result<Vec<Pattern>, PackError> {
     if bytes.len() > MAX_BYTES {
         return Err(invalid(format!("it is longer than {MAX_BYTES} bytes")));
     }
-    // Git accepts any encoding, and PowerShell appends UTF-16 to UTF-8 files.
-    let lossy = |_| String::from_utf8_lossy(&bytes).replace(['\0', '\u{feff}'], "");
+    let text = text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
     let mut patterns = Vec::new();
-    for (number, line) in (1..).zip(text::decode(&bytes).unwrap_or_else(lossy).lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         match parse_line(line) {
             Err(NAMED_CLASS) => return Err(invalid(format!("line {number}: {NAMED_CLASS}"))),
             // The other invalid patterns match nothing in Git either.

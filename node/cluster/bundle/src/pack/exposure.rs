@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::{PackError, read_small};
+use crate::Manifest;
 use crate::htaccess::{Layout, unevaluable_denial};
-use crate::{Manifest, text};
+use crate::text::{self, TextError};
 
 const MAX_BYTES: usize = 1024 * 1024;
 
@@ -24,26 +25,31 @@ pub(super) fn check(folder: &Path, manifest: &Manifest, path: &str) -> Result<()
         manifest.web.document_root.as_deref() == Some(directory)
             || Layout::of(manifest).is_some_and(|it| it.root() == directory)
     };
+    let rules = || match read(folder, path) {
+        (_, Some(source)) if source.affects_ascii() => {
+            Err(PackError::NotText { path: path.to_owned(), source })
+        }
+        (text, _) => Ok(text),
+    };
     match name {
-        "rung_settings.py"
-            if has_line_with(&read(folder, path), &["rung_settings.serve_media"]) =>
-        {
+        "rung_settings.py" if has_line_with(&rules()?, &["rung_settings.serve_media"]) => {
             Err(PackError::PublicUploads(path.to_owned()))
         }
-        ".htaccess" if is_root() => unevaluable_denial(&read(folder, path))
+        ".htaccess" if is_root() => unevaluable_denial(&rules()?)
             .map_or(Ok(()), |line| Err(PackError::UnevaluableDenial { path: path.into(), line })),
+        ".htaccess" if is_served(manifest, path) => rules().map(drop),
         _ => Ok(()),
     }
 }
 
 pub(super) fn warning(folder: &Path, manifest: &Manifest, path: &str) -> Option<String> {
-    let is_in = |directory: &str| directory == "." || Path::new(path).starts_with(directory);
-    let is_static = manifest.files.as_ref().is_some_and(|files| is_in(&files.dir));
-    let is_served = is_static || manifest.web.document_root.as_deref().is_some_and(is_in);
+    let is_static = manifest.files.as_ref().is_some_and(|files| is_in(path, &files.dir));
     let problem = match path.rsplit('/').next()? {
-        ".htaccess"
-            if is_served && has_line_with(&read(folder, path), &["cond expr ", "ifexpr "]) =>
-        {
+        ".htaccess" if is_served(manifest, path) => {
+            let (rules, error) = read(folder, path);
+            if !has_line_with(&rules, &["cond expr ", "ifexpr "]) {
+                return error.map(|error| format!("{path}, {error}"));
+            }
             "has expressions, which Rung evaluates only in part; check that the scripts and \
              images that they protect are still private"
         }
@@ -56,9 +62,18 @@ pub(super) fn warning(folder: &Path, manifest: &Manifest, path: &str) -> Option<
     Some(format!("{path} {problem}"))
 }
 
-fn read(folder: &Path, path: &str) -> String {
+fn is_in(path: &str, directory: &str) -> bool {
+    directory == "." || Path::new(path).starts_with(directory)
+}
+
+fn is_served(manifest: &Manifest, path: &str) -> bool {
+    let directories = manifest.files.iter().map(|files| &files.dir);
+    directories.chain(&manifest.web.document_root).any(|directory| is_in(path, directory))
+}
+
+fn read(folder: &Path, path: &str) -> (String, Option<TextError>) {
     let bytes = read_small(&folder.join(path), MAX_BYTES).ok().flatten().unwrap_or_default();
-    text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into())
+    text::decode_lossy(&bytes)
 }
 
 fn has_line_with(text: &str, words: &[&str]) -> bool {

@@ -116,21 +116,62 @@ fn a_folder_that_a_node_would_refuse_is_refused_here() {
 fn a_folder_from_windows_is_packed_as_it_is_meant() {
     let folder = folder();
     let at = |name: &str| folder.path().join(name);
-    let marked = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let utf16: Vec<u8> = marked(MANIFEST).encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(at("secrets.json"), "{}").unwrap();
-    fs::write(at(".rungignore"), marked("secrets.json\n")).unwrap();
     let plain = pack_to_vec(folder.path(), &Limits::default()).unwrap().0.manifest;
-    for bytes in [marked(MANIFEST).into_bytes(), utf16] {
-        fs::write(at("rung.toml"), &bytes).unwrap();
+    let forms: [fn(String) -> Vec<u8>; 3] = [
+        String::into_bytes,
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ];
+    for form in forms {
+        let rungignore = format!("a.secret\n{}\n", ignore::INCLUDE_GITIGNORE);
+        for (name, text) in [
+            ("rung.toml", MANIFEST),
+            (".rungignore", &rungignore),
+            (".gitignore", "é.secret\nc.secret\n"),
+            ("a.secret", ""),
+            ("é.secret", ""),
+            ("c.secret", ""),
+        ] {
+            fs::write(at(name), form(format!("\u{feff}{}", text.replace('\n', "\r\n")))).unwrap();
+        }
         let (packed, bytes) = pack_to_vec(folder.path(), &Limits::default()).unwrap();
         assert_eq!(packed.manifest, plain);
         assert_eq!(inspect(bytes.as_slice(), &Limits::default()).unwrap().manifest.unwrap(), plain);
+        assert!(!names(folder.path()).iter().any(|name| name.ends_with(".secret")));
     }
-    assert!(!names(folder.path()).iter().any(|name| name == "secrets.json"));
     fs::write(at("run"), "#!/bin/sh\r\n").unwrap();
     let error = pack_to_vec(folder.path(), &Limits::default()).unwrap_err().to_string();
     assert!(error.contains("./run") && error.contains("Windows line endings"), "{error}");
+}
+
+#[test]
+fn rules_that_cannot_be_decoded_stop_the_deploy() {
+    let pack = |name: &str, bytes: &[u8]| {
+        let app = tempfile::tempdir().unwrap();
+        let at = |name: &str| app.path().join(name);
+        fs::create_dir_all(at("public/admin")).unwrap();
+        fs::write(at("rung.toml"), "name = 'a'\ndomain = 'a.test'\nweb.document_root = 'public'")
+            .unwrap();
+        fs::write(at(".rungignore"), ignore::INCLUDE_GITIGNORE).unwrap();
+        fs::write(at(name), bytes).unwrap();
+        pack_to_vec(app.path(), &Limits::default()).map(|it| it.0.warnings)
+    };
+    let stops = |name: &str, bytes: &[u8], cause: &str| {
+        let error = pack(name, bytes).unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains(cause), "{error}");
+    };
+    let (appended_utf16, latin1) = (b"a\nb\0\r\0\n\0", b"a\n# f\xfcr\n");
+    for name in [".rungignore", ".gitignore", "public/.gitignore"] {
+        stops(name, appended_utf16, "line 2: it has a zero byte");
+        stops(name, latin1, "line 2: it is not UTF-8");
+    }
+    for name in ["public/.htaccess", "public/admin/.htaccess", "rung_settings.py"] {
+        stops(name, appended_utf16, "line 2: it has a zero byte");
+        stops(name, b"\xff\xfea\0b", "line 1: it is not valid UTF-16");
+    }
+    assert!(pack(".htaccess", appended_utf16).unwrap().is_empty(), "it is not served");
+    assert!(pack("public/.htaccess", latin1).unwrap()[0].contains("line 2: it is not UTF-8"));
+    stops("public/.htaccess", b"# f\xfcr\n<If \"a && b\">\nDeny from all", "denies access");
 }
 
 #[test]

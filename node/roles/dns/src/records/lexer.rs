@@ -26,12 +26,10 @@ pub(super) struct Entry<'a> {
 }
 
 pub(super) fn entries(text: &str) -> Result<Vec<Entry<'_>>, ZoneFileError> {
-    let separator = if text.contains('\n') { '\n' } else { '\r' };
     let mut entries = Vec::new();
     let mut entry = Entry::default();
     let mut depth = 0;
-    for (index, line) in text.split(separator).enumerate() {
-        let line = line.trim_start_matches('\u{feff}').trim_end_matches('\r');
+    for (index, line) in text.lines().enumerate() {
         if depth == 0 {
             entry.line = index + 1;
             entry.indented = line.starts_with(char::is_whitespace);

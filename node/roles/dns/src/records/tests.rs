@@ -152,7 +152,9 @@ fn a_byte_order_mark_and_other_line_ends_change_nothing() {
     let clean = read_zone_file(FILE.trim_start(), None).unwrap();
     for end in ["\r\n", "\r"] {
         let text = format!("\u{feff}{}", FILE.trim_start().replace('\n', end));
-        assert_eq!(read_zone_file(&text, None).unwrap(), clean);
+        for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            assert_eq!(read_zone_file(&rung_text::decode(&bytes).unwrap(), None).unwrap(), clean);
+        }
     }
 }
 

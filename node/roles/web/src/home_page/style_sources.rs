@@ -54,12 +54,9 @@ pub(crate) fn are_absent(mut directories: Vec<PathBuf>, urls: &[String]) -> bool
 fn may_exclude(gitignore: &DirEntry, urls: &[String]) -> bool {
     let path = gitignore.path();
     let is_file = gitignore.file_type().is_ok_and(|it| it.is_file());
-    let Some(text) = is_file.then(|| crate::check::read_start(&path)).flatten() else {
-        return true;
-    };
+    let text = is_file.then(|| crate::check::read_start(&path)).flatten();
+    let Some(text) = text.filter(|it| !it.contains('\0')) else { return true };
     let directory = path.iter().nth_back(1).unwrap_or_default().to_string_lossy();
-    // A byte order mark and UTF-16's zeros are no part of a pattern.
-    let text = text.replace(['\0', '\u{feff}', '\u{fffd}'], "");
     let lines =
         text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with(['#', '!']));
     let mut patterns = lines.take(MAX_PATTERNS).filter_map(|line| {
@@ -92,6 +89,7 @@ mod tests {
             ("logs", "*", true),
             ("css", "*\n!.gitignore", false),
             ("", "\u{feff}*.css\r\n", false),
+            ("", "*.log\n*\0.\0c\0s\0s\0", false),
             ("", "/web/css/**", false),
             ("", "public/", false),
         ] {

@@ -120,7 +120,7 @@ fn read_env_files(bundle: File, limits: &Limits) -> Result<Environment, ArchiveE
     }
     let mut variables = Environment::new();
     for bytes in files.into_values() {
-        let text = text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
+        let (text, _) = text::decode_lossy(&text::stored(&bytes));
         // By line, because a framework may accept syntax that Rung refuses.
         let parsed = text.lines().flat_map(env_file::parse).flatten();
         variables.extend(parsed.map(|it| (it.name, it.value)));
