@@ -9,6 +9,8 @@
 //! that matches nothing lets a secret into the bundle: `./` at the start, `\` between
 //! folders, quotes around a pattern, a comment behind it.
 
+use ::ignore::gitignore::{Gitignore, GitignoreBuilder};
+
 use crate::manifest;
 
 mod git;
@@ -31,78 +33,56 @@ const ALWAYS: [&str; 7] =
 /// Excluded unless a pattern with `!` includes them.
 const DEFAULTS: [&str; 2] = ["__pycache__", "*.pyc"];
 
-/// A part of a name.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Token {
-    Letter(char),
-    One,
-    Any,
-    Class { negated: bool, ranges: Vec<(char, char)> },
-}
+/// A byte of a character that is not ASCII.
+const HIGH_BYTE: &str = "[!\0-\x7f]";
 
-impl Token {
-    fn takes(&self, letter: char) -> bool {
-        match self {
-            Token::Letter(wanted) => *wanted == letter,
-            Token::One | Token::Any => true,
-            Token::Class { negated, ranges } => {
-                ranges.iter().any(|(from, to)| (*from..=*to).contains(&letter)) != *negated
-            }
+/// Compiled patterns, of which the last that matches decides.
+#[derive(Debug, Default)]
+struct Patterns(Option<Gitignore>);
+
+impl Patterns {
+    /// Compiles the results of [`normalize`].
+    fn new(globs: &[String]) -> Result<Self, ::ignore::Error> {
+        let mut builder = GitignoreBuilder::new(".");
+        for glob in globs {
+            builder.add_line(None, glob)?;
         }
+        builder.build().map(Some).map(Self)
     }
-}
 
-/// A part of a path.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Component {
-    Name(Vec<Token>),
-    /// `**`: any number of folders.
-    Folders,
-}
-
-#[derive(Debug)]
-struct Pattern {
-    components: Vec<Component>,
-    anchored: bool,
-    directory_only: bool,
-    /// It takes back in what an earlier one left out.
-    negated: bool,
+    /// Whether a relative path is excluded; `None` if no pattern matches it.
+    fn verdict(&self, path: &str, is_directory: bool) -> Option<bool> {
+        let found = self.0.as_ref()?.matched(path, is_directory);
+        (!found.is_none()).then(|| found.is_ignore())
+    }
 }
 
 /// Patterns of names to leave out.
 #[derive(Debug)]
 pub struct IgnoreList {
-    always: Vec<Vec<Token>>,
-    patterns: Vec<Pattern>,
+    patterns: Patterns,
     pub(crate) includes_gitignore: bool,
 }
 
 impl IgnoreList {
-    /// What is left out of every folder.
-    pub fn standard() -> Self {
-        let simple = |letter| if letter == '*' { Token::Any } else { Token::Letter(letter) };
-        let always = ALWAYS.iter().map(|name| name.chars().map(simple).collect()).collect();
-        let patterns = DEFAULTS.iter().filter_map(|line| parse_line(line).ok().flatten());
-        Self { always, patterns: patterns.collect(), includes_gitignore: false }
-    }
-
-    /// Adds the patterns of a `.rungignore`.
+    /// The patterns of a `.rungignore`, and what is left out of every folder.
     ///
     /// # Errors
     /// Names the line that is not understood.
-    pub fn with_file(mut self, text: &str) -> Result<Self, String> {
+    pub fn new(text: &str) -> Result<Self, String> {
         if text.len() > MAX_BYTES {
             return Err(format!("it is longer than {MAX_BYTES} bytes"));
         }
-        for (index, line) in text.lines().enumerate() {
-            let parsed = parse_line(line).map_err(|why| format!("line {}: {why}", index + 1))?;
-            if self.patterns.len() >= MAX_PATTERNS + DEFAULTS.len() {
-                return Err(format!("it has more than {MAX_PATTERNS} patterns"));
-            }
-            self.patterns.extend(parsed);
-            self.includes_gitignore |= line.trim() == INCLUDE_GITIGNORE;
+        let mut globs = DEFAULTS.map(String::from).to_vec();
+        for (number, line) in (1..).zip(text.lines()) {
+            globs.extend(normalize(line).map_err(|why| format!("line {number}: {why}"))?);
         }
-        Ok(self)
+        if globs.len() > MAX_PATTERNS + DEFAULTS.len() {
+            return Err(format!("it has more than {MAX_PATTERNS} patterns"));
+        }
+        let patterns = Patterns::new(&globs).map_err(|error| error.to_string())?;
+        let includes_gitignore = text.lines().any(|line| line.trim() == INCLUDE_GITIGNORE);
+        Ok(Self { patterns, includes_gitignore })
     }
 
     /// Whether the entry at this relative path is left out. Parents are asked
@@ -113,35 +93,19 @@ impl IgnoreList {
 
     /// Like [`Self::matches`], but `None` if no pattern applies.
     pub(crate) fn verdict(&self, path: &str, is_directory: bool) -> Option<bool> {
-        let components: Vec<&str> = path.split('/').collect();
-        let name = components[components.len() - 1];
-        if self.always.iter().any(|pattern| matches_name(pattern, name)) {
+        if path.rsplit('/').next().is_some_and(|name| ALWAYS.contains(&name)) {
             return Some(true);
         }
         // Without it there is no app; `*` is not meant for it.
         if path == manifest::FILE_NAME {
             return Some(false);
         }
-        last_match(&self.patterns, &components, is_directory)
+        self.patterns.verdict(path, is_directory)
     }
 }
 
-/// Whether the last pattern that matches a path excludes it.
-fn last_match(patterns: &[Pattern], path: &[&str], is_directory: bool) -> Option<bool> {
-    let last = patterns.iter().rev().find(|pattern| {
-        (is_directory || !pattern.directory_only)
-            && match (pattern.components.as_slice(), path) {
-                ([Component::Name(tokens)], [.., name]) if !pattern.anchored => {
-                    matches_name(tokens, name)
-                }
-                (components, _) => matches_path(components, path),
-            }
-    });
-    last.map(|pattern| !pattern.negated)
-}
-
-/// Reads a line; `None` if there is no pattern on it.
-fn parse_line(line: &str) -> Result<Option<Pattern>, &'static str> {
+/// Rewrites a line in the syntax of the `ignore` crate; `None` if there is no pattern on it.
+fn normalize(line: &str) -> Result<Option<String>, &'static str> {
     let line = without_comment(line.trim_start());
     let (negated, line) = match line.strip_prefix('!') {
         Some(rest) => (true, rest.trim_start()),
@@ -152,26 +116,16 @@ fn parse_line(line: &str) -> Result<Option<Pattern>, &'static str> {
     if line.is_empty() {
         return if negated { Err("expected a pattern after the !") } else { Ok(None) };
     }
-    let (parts, ends_with_slash) = split(line)?;
-    let slashes = parts.len() > 1;
-    let name = |part: &Vec<Token>| part.iter().all(|token| *token == Token::Letter('.'));
-    let mut components = Vec::new();
-    for part in parts {
-        match part.len() {
-            // `a//b` and `./a` are a longer way to say the same.
-            0 => {}
-            1 if name(&part) => {}
-            2 if name(&part) => return Err("the pattern points outside the folder"),
-            2 if part.iter().all(|token| *token == Token::Any) => {
-                components.push(Component::Folders);
-            }
-            _ => components.push(Component::Name(part)),
-        }
-    }
-    if components.is_empty() {
+    let glob = translate(line)?;
+    let (glob, end) = glob.strip_suffix('/').map_or((glob.as_str(), ""), |it| (it, "/"));
+    let names: Vec<_> = glob.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    if names.is_empty() {
         return Err("the pattern contains no file name");
+    } else if names.contains(&"..") {
+        return Err("the pattern points outside the folder");
     }
-    Ok(Some(Pattern { components, anchored: slashes, directory_only: ends_with_slash, negated }))
+    let start = if glob.contains('/') { "/" } else { "**/" };
+    Ok(Some(format!("{}{start}{}{end}", if negated { "!" } else { "" }, names.join("/"))))
 }
 
 /// A line up to its comment and the blanks before it.
@@ -185,43 +139,34 @@ fn without_comment(line: &str) -> &str {
     if escaped { &line[..=trimmed.len()] } else { trimmed }
 }
 
-/// Cuts a pattern at its slashes, and says whether one of them ends it.
-fn split(line: &str) -> Result<(Vec<Vec<Token>>, bool), &'static str> {
-    let mut parts = vec![Vec::new()];
-    let mut letters = line.chars().peekable();
+/// Turns `\` into `/`, and protects what the crate would misread. It takes braces for
+/// alternatives, and trims white space.
+fn translate(pattern: &str) -> Result<String, &'static str> {
+    let mut glob = String::new();
+    let mut letters = pattern.chars().peekable();
     while let Some(letter) = letters.next() {
         let escaped = letters.next_if(|next| letter == '\\' && "*?[]!#\\ ".contains(*next));
-        let token = match (letter, escaped) {
-            (_, Some(escaped)) => Token::Letter(escaped),
-            ('/' | '\\', None) => {
-                parts.push(Vec::new());
-                continue;
-            }
-            ('*', None) => Token::Any,
-            ('?', None) => Token::One,
-            ('[', None) => class(&mut letters)?,
-            (letter, None) => Token::Letter(letter),
-        };
-        if let Some(part) = parts.last_mut() {
-            part.push(token);
+        let special = Some(letter).filter(|it| "{}".contains(*it) || it.is_whitespace());
+        match (letter, escaped.or(special)) {
+            (_, Some(literal)) => glob.extend(['{', '\\', literal, '}']),
+            ('\\', None) => glob.push('/'),
+            ('?', None) => glob += &one_of(true, &[]),
+            ('[', None) => glob += &class(&mut letters)?,
+            (letter, None) => glob.push(letter),
         }
     }
-    let ends_with_slash = parts.len() > 1 && parts.last().is_some_and(Vec::is_empty);
-    if ends_with_slash {
-        parts.pop();
-    }
-    Ok((parts, ends_with_slash))
+    Ok(glob)
 }
 
-/// Reads `[a-z]` from behind its first bracket.
-fn class(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Result<Token, &'static str> {
+/// Reads `[a-z]` from behind its first bracket. The crate's classes have no escapes.
+fn class(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Result<String, &'static str> {
     const OPEN: &str = "a [ is not closed";
     let negated = letters.next_if(|next| matches!(next, '!' | '^')).is_some();
     let mut ranges = Vec::new();
     loop {
         let mut from = letters.next().ok_or(OPEN)?;
         match from {
-            ']' if !ranges.is_empty() => return Ok(Token::Class { negated, ranges }),
+            ']' if !ranges.is_empty() => return Ok(one_of(negated, &ranges)),
             '[' if letters.peek() == Some(&':') => {
                 return Err(NAMED_CLASS);
             }
@@ -240,62 +185,20 @@ fn class(letters: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Result<Token
     }
 }
 
-/// Matches a path in one pass over its names, whatever the number of `**`.
-fn matches_path(pattern: &[Component], path: &[&str]) -> bool {
-    let end = pattern.len();
-    // Whether the names so far can be what the first so many components say. `**` may
-    // stand for nothing, but not at the end: `a/**` is what is in `a`.
-    let skip = |mut reached: Vec<bool>| {
-        for at in 0..end.saturating_sub(1) {
-            reached[at + 1] |= reached[at] && pattern[at] == Component::Folders;
-        }
-        reached
-    };
-    let mut reached = vec![false; end + 1];
-    reached[0] = true;
-    reached = skip(reached);
-    for name in path {
-        let mut next = vec![false; end + 1];
-        for at in (0..end).filter(|at| reached[*at]) {
-            match &pattern[at] {
-                Component::Folders => {
-                    next[at] = true;
-                    next[at + 1] |= at + 1 == end;
-                }
-                Component::Name(tokens) => next[at + 1] |= matches_name(tokens, name),
-            }
-        }
-        reached = skip(next);
+/// A glob for one character of a name. The crate matches bytes, so a class with any character
+/// beyond ASCII matches all of them.
+fn one_of(negated: bool, ranges: &[(char, char)]) -> String {
+    let is_member =
+        |it: &char| ranges.iter().any(|(from, to)| (from..=to).contains(&it)) != negated;
+    let mut members: Vec<_> = ('\x01'..='\x7f').filter(|it| *it != '/' && is_member(it)).collect();
+    // No name has a zero byte. It keeps the class from being empty, or from starting with `!`.
+    members.insert(0, '\0');
+    members.sort_by_key(|it| (*it != ']', *it == '-'));
+    let ascii = format!("[{}]", String::from_iter(members));
+    if !negated && ranges.iter().all(|(_, to)| to.is_ascii()) {
+        return ascii;
     }
-    reached[end]
-}
-
-/// Matches one name. Linear in the name for each star, never exponential.
-fn matches_name(pattern: &[Token], name: &str) -> bool {
-    let name: Vec<char> = name.chars().collect();
-    let (mut p, mut n) = (0, 0);
-    let mut retry: Option<(usize, usize)> = None;
-    while n < name.len() {
-        match pattern.get(p) {
-            Some(Token::Any) => {
-                retry = Some((p, n));
-                p += 1;
-            }
-            Some(token) if token.takes(name[n]) => {
-                p += 1;
-                n += 1;
-            }
-            _ => match retry {
-                Some((star, from)) => {
-                    retry = Some((star, from + 1));
-                    p = star + 1;
-                    n = from + 1;
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[p..].iter().all(|token| *token == Token::Any)
+    format!("{{{ascii},{}}}", [2, 3, 4].map(|bytes| HIGH_BYTE.repeat(bytes)).join(","))
 }
 
 #[cfg(test)]

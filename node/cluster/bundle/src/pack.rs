@@ -262,14 +262,9 @@ fn manifest_of(folder: &Path, rung_toml: &[u8]) -> Result<Manifest, PackError> {
 }
 
 fn read_ignore_list(folder: &Path) -> Result<IgnoreList, PackError> {
-    let standard = IgnoreList::standard();
-    match read_small(&folder.join(ignore::FILE_NAME), 1024 * 1024)? {
-        Some(bytes) => text::decode(&bytes)
-            .map_err(|error| error.to_string())
-            .and_then(|text| standard.with_file(&text))
-            .map_err(PackError::Ignore),
-        None => Ok(standard),
-    }
+    let bytes = read_small(&folder.join(ignore::FILE_NAME), 1024 * 1024)?.unwrap_or_default();
+    let text = text::decode(&bytes).map_err(|error| PackError::Ignore(error.to_string()))?;
+    IgnoreList::new(&text).map_err(PackError::Ignore)
 }
 
 /// A small file, one byte more than `max` at most; `None` if it is not there.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::{MAX_BYTES, NAMED_CLASS, Pattern, last_match, parse_line};
+use super::{MAX_BYTES, NAMED_CLASS, Patterns, normalize};
 use crate::pack::read_small;
 use crate::{PackError, text};
 
@@ -25,11 +25,11 @@ pub struct GitIgnore {
     /// Why Git did not list the files of a repository.
     pub(crate) error: Option<String>,
     /// After such an error, the patterns of the exclude files.
-    fallback: Vec<Pattern>,
+    fallback: Vec<Patterns>,
     /// Ignored directories that contain tracked files.
     partial: BTreeSet<String>,
     /// By directory, relative to `top`.
-    patterns: BTreeMap<String, Vec<Pattern>>,
+    patterns: BTreeMap<String, Patterns>,
 }
 
 impl GitIgnore {
@@ -65,7 +65,7 @@ impl GitIgnore {
         // Only the first error loses tracked files. The second occurs below an excluded directory.
         if std::mem::replace(&mut git.error, error).is_some() {
             for path in global_excludes().into_iter().chain([git.top.join(".git/info/exclude")]) {
-                git.fallback.extend(read(&path)?);
+                git.fallback.push(read(&path)?);
             }
         }
         Ok(git)
@@ -141,16 +141,16 @@ impl GitIgnore {
                 self.patterns.insert(directory.clone(), patterns);
             }
             if let Some(found) =
-                last_match(&self.patterns[&directory], &names[depth..], is_directory)
+                self.patterns[&directory].verdict(&names[depth..].join("/"), is_directory)
             {
                 return Ok(found);
             }
         }
-        Ok(last_match(&self.fallback, &names, is_directory) == Some(true))
+        Ok(self.fallback.iter().rev().find_map(|it| it.verdict(path, is_directory)) == Some(true))
     }
 }
 
-fn read(path: &Path) -> Result<Vec<Pattern>, PackError> {
+fn read(path: &Path) -> Result<Patterns, PackError> {
     let invalid =
         |why: String| PackError::Read { path: path.to_owned(), source: std::io::Error::other(why) };
     let bytes =
@@ -161,13 +161,13 @@ fn read(path: &Path) -> Result<Vec<Pattern>, PackError> {
     let text = text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
     let mut patterns = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        match parse_line(line) {
+        match normalize(line) {
             Err(NAMED_CLASS) => return Err(invalid(format!("line {number}: {NAMED_CLASS}"))),
             // The other invalid patterns match nothing in Git either.
             parsed => patterns.extend(parsed.ok().flatten()),
         }
     }
-    Ok(patterns)
+    Patterns::new(&patterns).map_err(|error| invalid(error.to_string()))
 }
 
 fn global_excludes() -> Option<PathBuf> {

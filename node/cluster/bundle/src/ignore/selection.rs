@@ -1,6 +1,6 @@
 //! Patterns that select files, in the syntax of `.rungignore` with `{N}` after a character class.
 
-use super::{Pattern, last_match, parse_line};
+use super::{Patterns, normalize};
 
 const MAX_PATTERNS: usize = 32;
 /// Of all patterns together, with repetitions expanded. Requests are matched against them.
@@ -16,7 +16,7 @@ pub enum PatternError {
 
 /// A set of files. The default is empty.
 #[derive(Debug, Default)]
-pub struct Selection(Vec<Pattern>);
+pub struct Selection(Patterns);
 
 impl Selection {
     /// # Errors
@@ -35,17 +35,17 @@ impl Selection {
                 return Err(PatternError::TooLarge);
             }
             parsed.push(
-                parse_line(&expanded).and_then(|it| it.ok_or("it is empty")).map_err(invalid)?,
+                normalize(&expanded).and_then(|it| it.ok_or("it is empty")).map_err(invalid)?,
             );
         }
-        Ok(Self(parsed))
+        Patterns::new(&parsed).map(Self).map_err(|_| PatternError::TooLarge)
     }
 
     /// The last pattern that matches the file decides, or else that of its nearest folder.
     pub fn contains(&self, file: &str) -> bool {
-        let path: Vec<&str> = file.split('/').collect();
-        let verdict = |end: usize| last_match(&self.0, &path[..end], end < path.len());
-        (1..=path.len()).rev().find_map(verdict) == Some(true)
+        let folders = file.rmatch_indices('/').map(|(end, _)| (&file[..end], true));
+        let mut paths = [(file, false)].into_iter().chain(folders);
+        paths.find_map(|(path, is_directory)| self.0.verdict(path, is_directory)) == Some(true)
     }
 }
 
@@ -75,6 +75,15 @@ mod tests {
         }
         for file in ["", "assets", "a/assets/b.js", "assets/sw.js", "jquery.autocomplete.js"] {
             assert!(!selection.contains(file), "{file}");
+        }
+    }
+
+    /// Stored manifests are parsed again, so the matcher must not add limits of its own.
+    #[test]
+    fn every_pattern_within_the_limits_compiles() {
+        for (part, count) in [("?", MAX_BYTES), ("*?", 1024), ("**/", 682), ("[z-a]", 9), ("}", 9)]
+        {
+            assert!(Selection::new(&[part.repeat(count)]).is_ok(), "{part}");
         }
     }
 

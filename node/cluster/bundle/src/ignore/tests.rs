@@ -1,7 +1,7 @@
 use super::*;
 
 fn list(text: &str) -> IgnoreList {
-    IgnoreList::standard().with_file(text).unwrap()
+    IgnoreList::new(text).unwrap()
 }
 
 #[test]
@@ -50,6 +50,16 @@ fn a_line_means_what_its_writer_meant() {
         ("\\#key", "#key", "key"),
         ("\\!key", "!key", "key"),
         ("key\\ ", "key ", "key"),
+        ("{{app}}/key", "{{app}}/key", "app/key"),
+        ("{a,b}", "{a,b}", "a"),
+        ("'key '", "key ", "key"),
+        ("key.", "a/key.", "key"),
+        ("*.", "a/key.", "key"),
+        ("key[\\]\\-]", "key]", "key\\"),
+        ("key[z-a0]", "key0", "keyb"),
+        ("a[!x]b", "a-b", "a/b"),
+        ("cl?.pem", "clé.pem", "cl.pem"),
+        ("[Éé]té", "Été", "ete"),
         ("a#b", "a#b", "a"),
         ("\u{e9}t\u{e9}.*", "été.txt", "ete.txt"),
     ] {
@@ -85,27 +95,23 @@ fn what_can_match_nothing_is_an_error_with_its_line() {
         (".", "line 1"),
         ("[[:alpha:]]", "line 1"),
     ] {
-        let error = IgnoreList::standard().with_file(text).unwrap_err();
+        let error = IgnoreList::new(text).unwrap_err();
         assert!(error.contains(line), "{error}");
     }
 }
 
 #[test]
 fn many_stars_do_not_take_long() {
-    let pattern = |text: &str| match parse_line(text) {
-        Ok(Some(pattern)) => pattern.components,
-        other => panic!("{other:?}"),
-    };
-    assert!(!matches_path(&pattern(&"*a".repeat(40)), &["a".repeat(39).as_str()]));
-    assert!(matches_path(&pattern(&"*a".repeat(40)), &["a".repeat(200).as_str()]));
-    assert!(!matches_path(&pattern(&format!("{}b", "**/a/".repeat(30))), &["a"; 60]));
+    assert!(!list(&"*a".repeat(40)).matches(&"a".repeat(39), false));
+    assert!(list(&"*a".repeat(40)).matches(&"a".repeat(200), false));
+    assert!(!list(&format!("{}b", "**/a/".repeat(30))).matches(&["a"; 60].join("/"), false));
 }
 
 proptest::proptest! {
     #[test]
-    fn no_text_makes_it_panic(text in "[a-b*?!/\\\\#. \\[\\]\"'-]{0,30}", path in "[a-b/.]{1,20}") {
-        if let Ok(list) = IgnoreList::standard().with_file(&text) {
-            let _ = list.matches(&path, true);
+    fn every_normalized_line_compiles(line in "[a-bé*?!/\\\\#. \\[\\]\"'{},^-]{0,30}", path in "[a-b/.]{1,20}") {
+        if let Ok(Some(glob)) = normalize(&line) {
+            Patterns::new(&[glob]).unwrap().verdict(&path, true);
         }
     }
 }

@@ -25,7 +25,7 @@ fn names(folder: &Path) -> Vec<String> {
     let target = dir.path().join("x");
     unpack(bytes.as_slice(), &target, &Limits::default()).unwrap();
     let mut found = Vec::new();
-    collect(&target, "", &IgnoreList::standard(), &mut None, &Limits::default(), &mut found)
+    collect(&target, "", &IgnoreList::new("").unwrap(), &mut None, &Limits::default(), &mut found)
         .unwrap();
     let mut names: Vec<String> = found.into_iter().map(|found| found.path).collect();
     names.sort();

@@ -59,12 +59,12 @@ fn may_exclude(gitignore: &DirEntry, urls: &[String]) -> bool {
     let directory = path.iter().nth_back(1).unwrap_or_default().to_string_lossy();
     let lines =
         text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with(['#', '!']));
-    let mut patterns = lines.take(MAX_PATTERNS).filter_map(|line| {
-        let name = line.rsplit('/').find(|it| !matches!(*it, "" | "*" | "**"));
-        IgnoreList::standard().with_file(name.unwrap_or(&directory)).ok()
+    let patterns = lines.take(MAX_PATTERNS).map(|line| {
+        line.rsplit('/').find(|it| !matches!(*it, "" | "*" | "**")).unwrap_or(&directory)
     });
+    let Ok(list) = IgnoreList::new(&patterns.collect::<Vec<_>>().join("\n")) else { return true };
     let names = urls.iter().flat_map(|it| it.split(['/', '?'])).filter(|it| !it.is_empty());
-    patterns.any(|pattern| names.clone().chain(ROOTS).any(|name| pattern.matches(name, true)))
+    names.chain(ROOTS).any(|name| list.matches(name, true))
 }
 
 fn stem(name: &str) -> String {
