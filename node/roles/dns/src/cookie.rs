@@ -3,9 +3,10 @@
 //! address. A client that shows a valid one is not at a forged address.
 
 use std::fmt;
-use std::hash::Hasher;
 use std::net::IpAddr;
 use std::time::SystemTime;
+
+use siphasher::sip::SipHasher24;
 
 /// How long a server cookie is accepted, in seconds (RFC 9018 section 4.3).
 const VALID: i32 = 3600;
@@ -118,19 +119,9 @@ fn make(key: &[u8; 16], client: &[u8; 8], address: IpAddr, time: u32) -> [u8; 16
     };
     let mut cookie = [0; 16];
     cookie[..8].copy_from_slice(&input[8..16]);
-    cookie[8..].copy_from_slice(&siphash_2_4(key, &input[..length]).to_le_bytes());
+    let hash = SipHasher24::new_with_key(key).hash(&input[..length]);
+    cookie[8..].copy_from_slice(&hash.to_le_bytes());
     cookie
-}
-
-// The standard library keeps SipHash-2-4 under this name only; it is deprecated
-// as a hasher for maps, not for being wrong.
-#[expect(deprecated)]
-fn siphash_2_4(key: &[u8; 16], input: &[u8]) -> u64 {
-    let (low, high) = key.split_at(8);
-    let word = |half: &[u8]| u64::from_le_bytes(half.try_into().expect("half of 16 bytes"));
-    let mut hasher = std::hash::SipHasher::new_with_keys(word(low), word(high));
-    hasher.write(input);
-    hasher.finish()
 }
 
 #[cfg(test)]

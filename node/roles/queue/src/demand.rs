@@ -10,8 +10,6 @@ use crate::job::Job;
 /// How a header `eta` with a string value begins in encoded properties. Celery delivers a job
 /// with a countdown at once, and the worker holds it until this time.
 const ETA_HEADER: &[u8] = b"\x03etaS";
-/// From 1 March of the year 0.
-const DAYS_BEFORE_1970: i64 = 719_468;
 /// Maximum number of polling instances that are remembered for one queue.
 const MAX_POLLERS: usize = 64;
 
@@ -62,20 +60,7 @@ pub(crate) fn due_ms(properties: &[u8]) -> Option<i64> {
 
 /// Reads an RFC 3339 time, without its fraction of a second.
 fn unix_seconds(text: &str) -> Option<i64> {
-    fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
-        let number = |digits: &str| digits.parse::<u16>().ok().map(i64::from);
-        text.split(separator).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
-    }
-    let (date, time) = text.split_once('T')?;
-    let (time, zone) = time.split_at(time.find(['Z', '+', '-'])?);
-    let [year, month, day] = numbers(date, '-')?;
-    let [hour, minute, second] = numbers(time.split('.').next()?, ':')?;
-    let [zone_hours, zone_minutes] = if zone == "Z" { [0, 0] } else { numbers(&zone[1..], ':')? };
-    let offset = (zone_hours * 60 + zone_minutes) * if zone.starts_with('-') { -1 } else { 1 };
-    // Years that begin in March have their leap day last.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
-    Some((((days - DAYS_BEFORE_1970) * 24 + hour) * 60 + minute - offset) * 60 + second)
+    text.parse().ok().map(jiff::Timestamp::as_second)
 }
 
 #[cfg(test)]

@@ -96,22 +96,11 @@ fn too_early(dir: &Path, catalog: &Catalog) -> ArchiveError {
 pub struct Moment(pub u64);
 
 impl std::fmt::Display for Moment {
-    /// RFC 3339 in UTC, by the civil calendar of Howard Hinnant's `civil_from_days`.
+    /// RFC 3339 in UTC, with milliseconds.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (days, ms) = ((self.0 / 86_400_000) as i64, self.0 % 86_400_000);
-        let shifted = days + 719_468;
-        let era = shifted.div_euclid(146_097);
-        let day_of_era = shifted.rem_euclid(146_097);
-        let year_of_era =
-            (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-        let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-        let year = year_of_era + era * 400 + i64::from(month <= 2);
-        let (hour, minute) = (ms / 3_600_000, ms / 60_000 % 60);
-        let (second, ms) = (ms / 1000 % 60, ms % 1000);
-        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+        let time =
+            i64::try_from(self.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        write!(f, "{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
     }
 }
 
