@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::command::{Answer, Command, DatabaseCommand, Outcome, Proposal};
 use crate::state::idempotency::Decision;
 use crate::state::secrets::Secrets;
-use crate::state::{Delta, PurgeRecord, Scheduling, State, Update, formats, words};
+use crate::state::{Delta, PurgeRecord, State, Update, formats, words};
 
 mod alerts;
 mod apps;
@@ -33,6 +33,7 @@ mod processes;
 mod projects;
 mod recovery;
 mod redis_urls;
+mod replay;
 mod restores;
 mod retained_env;
 mod retention;
@@ -71,7 +72,7 @@ impl Machine {
         let outcome = attempt.run();
         let updates = match outcome {
             Ok(_) => {
-                if before.state.format >= crate::state::secrets::MASKING_FORMAT {
+                if before.state.format >= replay::FORMER_ENV {
                     attempt.machine.secrets.retain_former_env(&before.secrets);
                 }
                 attempt.updates
@@ -141,35 +142,12 @@ impl Attempt<'_> {
                 if !self.machine.state.nodes.is_empty() {
                     return refuse(Code::AlreadyExists, "the cluster already exists");
                 }
-                self.speak(*format);
+                self.enter_format(*format);
                 self.put(Update::Cluster(cluster.clone()));
                 self.machine.secrets.ca_key = Some(ca_key.clone());
                 self.admit(first, *key)?;
             }
-            Command::SetFormat { format } => {
-                if *format > self.machine.state.format {
-                    let reached = self.machine.state.format + 1..=*format;
-                    if reached.contains(&Scheduling::FORMAT) {
-                        self.count_pinned_replicas();
-                    }
-                    if reached.contains(&crate::state::formats::CURRENT_READS_FORMAT) {
-                        self.keep_local_defaults();
-                    }
-                    self.speak(*format);
-                    if reached.contains(&crate::state::store_variables::FORMAT) {
-                        let apps = Vec::from_iter(self.machine.state.apps.keys().cloned());
-                        for app in &apps {
-                            self.settle_legacy_stores(app);
-                        }
-                    }
-                    if reached.contains(&crate::state::store_variables::FIXED_FORMAT) {
-                        self.fix_stores();
-                    }
-                    let message =
-                        format!("raised the cluster format to {format}, which every node supports");
-                    self.event("format", message, None, None);
-                }
-            }
+            Command::SetFormat { format } => self.raise_format(*format),
             Command::AdmitNode { token, key, node } => {
                 return self.admit_by_token(*token, *key, node);
             }

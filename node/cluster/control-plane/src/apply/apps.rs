@@ -4,9 +4,8 @@ use rung_api::Purge;
 use rung_bundle::CacheScope;
 use rung_proto::{Code, Failure, InstanceId, NodeId};
 
-use super::{Attempt, processes, refuse, runs};
+use super::{Attempt, processes, refuse, replay, runs};
 use crate::state::command::Command;
-use crate::state::regions::Regions;
 use crate::state::store_variables;
 use crate::state::{
     AppRecord, InstanceRecord, MAX_INSTANCES, MAX_RELEASES, PurgeRecord, ReleaseRecord, Update,
@@ -24,34 +23,13 @@ impl Attempt<'_> {
         self.put(Update::App(app.name.clone(), Some(Box::new(app))));
     }
 
-    /// Marks the apps whose processes and replicas are in several data centers.
-    pub(super) fn keep_local_defaults(&mut self) {
-        let state = &self.machine.state;
-        let spans = |app: &&AppRecord| {
-            let stores = state.databases.values().filter(|store| store.owner() == app.name);
-            let replicas = stores.flat_map(|store| {
-                let shards = store.shards.values();
-                let placed: Vec<_> = shards.flat_map(|it| it.placement.staying()).collect();
-                // Until the scheduler has placed a store, every owner of its role has a replica.
-                let owners = || state.role(store.kind.role()).owners.into_keys().collect();
-                if placed.is_empty() { owners() } else { placed }
-            });
-            let nodes = state.instances_of(&app.name).map(|it| it.node).chain(replicas);
-            let mut dcs = nodes.filter_map(|node| Some(&state.nodes.get(&node)?.dc));
-            dcs.next().is_some_and(|first| dcs.any(|dc| dc != first))
-        };
-        let apps: Vec<AppRecord> = state.apps.values().filter(spans).cloned().collect();
-        for app in apps {
-            self.put_app(AppRecord { keeps_local_defaults: true, ..app });
-        }
-    }
-
     pub(super) fn app_command(&mut self, command: &Command) -> Result<(), Failure> {
         match command {
             Command::PutRelease { app, release, digest, size, manifest } => {
                 let record =
                     ReleaseRecord::new(*digest, *size, (**manifest).clone(), self.proposal.at_ms);
-                let format = Some(self.machine.state.format).filter(|format| *format >= 18);
+                let format = Some(self.machine.state.format)
+                    .filter(|format| *format >= replay::RELEASE_FORMATS);
                 self.put_release(app, *release, ReleaseRecord { format, ..record })
             }
             Command::SetTarget { app, dc, release } => {
@@ -187,7 +165,7 @@ impl Attempt<'_> {
                 self.put(Update::App(app.clone(), None));
                 // A later app with this name must not inherit cached responses, not even on a
                 // node that is down now.
-                if self.machine.state.format >= 11 {
+                if self.machine.state.format >= replay::PURGE_ON_REMOVAL {
                     let purge = Purge::App(app.clone());
                     self.put(Update::Purge(PurgeRecord { index: self.index, purge }));
                 }
@@ -213,7 +191,7 @@ impl Attempt<'_> {
 
     /// Keeps requests for a removed preview from reaching a sole app or a wildcard domain.
     fn close_preview_hosts(&mut self, app: &AppRecord) {
-        if app.expires_ms.is_some() && self.machine.state.format >= 18 {
+        if app.expires_ms.is_some() && self.machine.state.format >= replay::GONE_HOSTS {
             for host in app.releases.values().flat_map(|release| release.manifest.hosts()) {
                 self.put(Update::GoneHost(host));
             }
@@ -275,7 +253,7 @@ impl Attempt<'_> {
             app.expires_ms = Some(self.proposal.at_ms.saturating_add(ttl_ms));
         }
         if let Some(cache) = &mut release.manifest.cache {
-            if state.format < Regions::FORMAT {
+            if state.format < replay::CACHE_SCOPES {
                 // Older nodes would not store it.
                 cache.has_scope = false;
             } else if !cache.has_scope && cache.scope == CacheScope::DataCenter {
@@ -288,7 +266,7 @@ impl Attempt<'_> {
         release.implicit_stores = store_variables::implicit(name, current, state);
         app.releases.insert(number, release);
         app.last_release = number;
-        if state.format >= crate::state::release_history::FORMAT {
+        if state.format >= replay::RELEASE_HISTORY {
             app.record_deploy(number, &self.proposal.by);
         }
         while app.releases.len() > MAX_RELEASES {

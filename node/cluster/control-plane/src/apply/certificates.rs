@@ -1,11 +1,8 @@
 //! Commands about certificates.
 
-use std::collections::BTreeSet;
-
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
-use crate::state::certificate_chains::{has_private_key, only_certificates};
 use crate::state::command::CertificateCommand;
 use crate::state::{
     CertificateRecord, MAX_CERTIFICATES, MAX_CHAIN_BYTES, MAX_PROOFS, ProofRecord, Update,
@@ -71,22 +68,6 @@ impl Attempt<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Removes the private keys that earlier formats stored in chains.
-    pub(super) fn remove_keys_from_chains(&mut self) {
-        let mut records = self.machine.state.certificates.clone();
-        let mut taken: BTreeSet<u64> = records.values().map(|record| record.version).collect();
-        for (domain, record) in &mut records {
-            let exposed = record.issued.as_mut().filter(|issued| has_private_key(&issued.chain));
-            let Some(issued) = exposed else { continue };
-            issued.chain = only_certificates(&issued.chain);
-            record.key_was_exposed = true;
-            // Balancers name their files by the version, and rewrite them for a new one. It must
-            // differ from every other, also from the indexes of future entries.
-            record.version = (1..=self.index).rev().find(|it| taken.insert(*it)).unwrap_or(0);
-            self.put(Update::Certificate(domain.clone(), Some(Box::new(record.clone()))));
-        }
     }
 
     fn change_certificate(

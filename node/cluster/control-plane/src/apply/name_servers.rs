@@ -2,17 +2,17 @@
 
 use rung_proto::Role;
 
-use super::Attempt;
+use super::{Attempt, replay};
 use crate::state::name_servers::{
-    FORMAT, NameServerRecord, NameServers, has_domains, has_number, is_moving, numbered, owners,
+    NameServerRecord, NameServers, has_domains, has_number, is_moving, numbered, owners,
     sorted_addresses, unconfirmed,
 };
-use crate::state::{NodeRecord, Pin, Scheduling, State, Update};
+use crate::state::{NodeRecord, Pin, State, Update};
 
 impl Attempt<'_> {
     /// Runs after every entry, because roles, pins, nodes and operations all affect the numbers.
     pub(super) fn number_name_servers(&mut self) {
-        if self.machine.state.format < FORMAT {
+        if self.machine.state.format < replay::NAME_SERVER_NUMBERS {
             return;
         }
         self.put_name_servers(assigned(&self.machine.state));
@@ -26,7 +26,7 @@ impl Attempt<'_> {
     /// Registrars now have the addresses of any stand-ins, so those become the homes.
     pub(super) fn adopt_name_servers(&mut self) {
         self.confirm_name_servers();
-        if self.machine.state.format >= Scheduling::FORMAT {
+        if self.machine.state.format >= replay::SCHEDULER {
             let homes = self.machine.state.name_servers.values().map(|it| it.node).collect();
             self.set_homes(Role::Dns, homes);
         }
@@ -52,7 +52,7 @@ pub(crate) fn confirmed(state: &State) -> NameServers {
 
 /// The records after every node that is due a number has received one.
 pub(crate) fn assigned(state: &State) -> NameServers {
-    if state.format < FORMAT {
+    if state.format < replay::NAME_SERVER_NUMBERS {
         return NameServers::new();
     }
     if state.name_servers.is_empty() {

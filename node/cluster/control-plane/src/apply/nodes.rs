@@ -2,7 +2,7 @@
 
 use rung_proto::{Code, Epoch, Failure, InstanceId, NodeId, Role};
 
-use super::{Attempt, processes, refuse};
+use super::{Attempt, refuse};
 use crate::state::command::{Answer, Outcome};
 use crate::state::secrets::{Hash, MAX_TOKENS, TokenRecord, token_id};
 use crate::state::{MAX_NODES, NodeRecord, Update, formats};
@@ -17,32 +17,6 @@ impl Attempt<'_> {
 
     pub(super) fn put_node(&mut self, record: NodeRecord) {
         self.put(Update::Node(record.id, Some(Box::new(record))));
-    }
-
-    /// A newer format, and the roles that came with it.
-    pub(super) fn speak(&mut self, format: u32) {
-        let before = self.machine.state.format;
-        self.put(Update::Format(format));
-        if before < 8 && format >= 8 {
-            self.remove_keys_from_chains();
-        }
-        for (role, record) in formats::new_roles(before, format) {
-            self.put(Update::Role(role, record));
-        }
-        // Format 2 introduced ranges. The raises up to 21 repeated this, and must replay the same.
-        if before < 2 || format < 22 {
-            for mut app in (*self.machine.state.apps).clone().into_values() {
-                processes::take_over_ranges(&mut app, format);
-                self.put_app(app);
-            }
-        }
-        for mut node in self.machine.state.nodes.clone().into_values() {
-            let pins = node.pins.clone();
-            formats::complete_pins(&mut node.pins, format);
-            if node.pins != pins {
-                self.put_node(node);
-            }
-        }
     }
 
     pub(super) fn admit(&mut self, node: &NodeRecord, key: Hash) -> Result<(), Failure> {

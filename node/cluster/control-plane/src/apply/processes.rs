@@ -6,7 +6,7 @@
 use rung_bundle::{Instances, Manifest, Worker};
 use rung_proto::{Code, Failure};
 
-use super::{Attempt, refuse};
+use super::{Attempt, refuse, replay};
 use crate::state::{AppRecord, MAX_INSTANCES, ReleaseRecord, Scale, WorkerRecord};
 
 /// The bounds for the cluster's choice, if it has one.
@@ -18,7 +18,7 @@ fn range(instances: Instances, target_wait_ms: u64) -> Option<Scale> {
 /// Those of web processes. A cluster of the first format always has as many as its lower
 /// end.
 pub(super) fn web_scale(manifest: &Manifest, format: u32) -> Option<Scale> {
-    range(manifest.web.instances, 0).filter(|_| format > 1)
+    range(manifest.web.instances, 0).filter(|_| format >= replay::WEB_RANGES)
 }
 
 /// What a manifest says of a worker.
@@ -70,13 +70,6 @@ pub(super) fn follow(app: &mut AppRecord, manifest: &Manifest, is_rollback: bool
     }
 }
 
-/// After an upgrade the cluster chooses the number of web processes where the manifest
-/// gives it bounds and nobody has said another number.
-pub(super) fn take_over_ranges(app: &mut AppRecord, format: u32) {
-    let manifest = app.manifest().filter(|manifest| manifest.web.instances.min == app.web);
-    app.web_scale = manifest.and_then(|manifest| web_scale(manifest, format));
-}
-
 impl Attempt<'_> {
     pub(super) fn set_scale(
         &mut self,
@@ -115,7 +108,7 @@ impl Attempt<'_> {
             );
         }
         // Older voters do not have the flag, and all voters must reach the same state.
-        let autoscaled = self.machine.state.format >= 8;
+        let autoscaled = self.machine.state.format >= replay::AUTOSCALED_FLAG;
         self.set_processes(app, process, want, scale, autoscaled)
     }
 

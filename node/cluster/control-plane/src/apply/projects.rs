@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use rung_bundle::manifest::project::{Declared, Service};
+use rung_bundle::manifest::project::Service;
 
-use super::Attempt;
+use super::{Attempt, replay};
 use crate::state::command::Command;
 use crate::state::operation::{OperationRecord, Work};
 use crate::state::projects::upgraded_services;
@@ -17,7 +17,7 @@ impl Attempt<'_> {
     /// Returns `None` if the planned rollback applies.
     pub(super) fn keep_started_images(&mut self, operation: &mut OperationRecord) -> Option<()> {
         let state = &self.machine.state;
-        if operation.kind != "deploy" || state.format < Declared::FORMAT {
+        if operation.kind != "deploy" || state.format < replay::STARTED_IMAGES {
             return None;
         }
         let app = state.apps.get(state.app_of_operation(operation.id)?)?.clone();

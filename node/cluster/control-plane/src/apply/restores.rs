@@ -2,7 +2,7 @@
 
 use rung_proto::Failure;
 
-use super::Attempt;
+use super::{Attempt, replay};
 use crate::state::AppRecord;
 use crate::state::restore::RestoredApp;
 
@@ -39,9 +39,7 @@ impl Attempt<'_> {
             state.refuse_bucket_host_conflicts(name, manifest)?;
         }
         let mut app = self.app_or_new(name)?;
-        if app.releases.is_empty()
-            && self.machine.state.format >= crate::state::release_history::FORMAT
-        {
+        if app.releases.is_empty() && self.machine.state.format >= replay::RELEASE_HISTORY {
             app.history.clone_from(&restored.history);
         }
         app.releases.extend(restored.releases.clone());

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::Attempt;
+use super::{Attempt, replay};
 use crate::state::secrets::SavedEnv;
 use crate::state::{AppRecord, Update};
-
-const FORMAT: u32 = 18;
 
 impl Attempt<'_> {
     /// Precedes the removal of an app's current variables.
@@ -24,7 +22,7 @@ impl Attempt<'_> {
 
     fn retain_generated(&mut self, app: &AppRecord, env: SavedEnv) {
         let state = &self.machine.state;
-        let is_needed = state.format >= FORMAT && state.has_data(&app.name);
+        let is_needed = state.format >= replay::RETAINED_ENV && state.has_data(&app.name);
         let Some(record) = env.record.filter(|_| is_needed) else { return };
         let mut names = state.retained_env.get(&app.name).cloned().unwrap_or_default();
         for (name, set_at_ms) in env.names {

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::replay;
 use crate::state::State;
 use crate::state::operation::OperationRecord;
-
-/// Every voter must delete the same records, so the shares depend on the cluster format.
-const SHARES_FORMAT: u32 = 16;
 
 /// The records that are neither among the `latest` of the cluster nor within their app's share.
 /// Records of the cluster itself and of removed apps have one share together.
@@ -17,7 +15,7 @@ pub(super) fn expired<'a, Id>(
 ) -> Vec<Id> {
     // Shares shrink as apps are added, which bounds the size of the control state.
     let share = (10 * latest / state.apps.len().max(1)).clamp(2, 20);
-    let share = if state.format >= SHARES_FORMAT { share } else { 0 };
+    let share = if state.format >= replay::HISTORY_SHARES { share } else { 0 };
     let (mut counts, mut expired) = (BTreeMap::new(), Vec::new());
     for (position, (id, app)) in newest_first.enumerate() {
         let count = counts.entry(app.filter(|app| state.apps.contains_key(*app))).or_insert(0);

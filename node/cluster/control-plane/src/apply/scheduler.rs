@@ -4,8 +4,7 @@ use rung_proto::Role;
 
 use super::Attempt;
 use crate::state::command::SchedulerCommand;
-use crate::state::rules::rules;
-use crate::state::{Pin, ReplicaSet, Update};
+use crate::state::{ReplicaSet, Update};
 
 impl Attempt<'_> {
     pub(super) fn scheduler(&mut self, command: &SchedulerCommand) {
@@ -62,22 +61,6 @@ impl Attempt<'_> {
             let node = self.machine.state.node_name(node);
             let message = format!("moving the primary of {shard} to {node}");
             self.event("primary-moving", message, Some(node), None);
-        }
-    }
-
-    /// Before the scheduler's format, each node with a pinned store role had a replica, even beyond
-    /// the wanted count. Raising the count keeps these replicas.
-    pub(super) fn count_pinned_replicas(&mut self) {
-        for role in Role::ALL.into_iter().filter(|role| rules(*role).holds_copies) {
-            let state = &self.machine.state;
-            let mut record = state.role(role);
-            let owners = record.owners.keys();
-            let pinned =
-                owners.filter(|node| state.pin(**node, role) == Some(Pin::Include)).count();
-            if pinned > record.want as usize {
-                record.want = pinned as u32;
-                self.put(Update::Role(role, record));
-            }
         }
     }
 }

@@ -2,12 +2,11 @@
 
 use rung_proto::{Code, Failure, GroupId};
 
-use super::{Attempt, refuse};
+use super::{Attempt, refuse, replay};
 use crate::state::{Generation, Update, VolumeCommand, VolumePhase, VolumeRecord};
 
 /// Older retired generations are not deleted with the volume. `ctl doctor` still lists them.
 const MAX_RETIRED: usize = 64;
-const BACKOFF_FORMAT: u32 = 18;
 
 impl Attempt<'_> {
     fn inherit_volume(&mut self, name: &str, release: u32) -> Result<(), Failure> {
@@ -64,7 +63,9 @@ impl Attempt<'_> {
                 self.event("volume", message, Some(node), Some(app.to_owned()));
             }
             (VolumeCommand::Abort { id }, Some((new, phase))) if new.id == id => {
-                if phase == VolumePhase::Finish && self.machine.state.format >= BACKOFF_FORMAT {
+                if phase == VolumePhase::Finish
+                    && self.machine.state.format >= replay::VOLUME_BACKOFF
+                {
                     let count = volume.failed_moves.map_or(0, |(count, _)| count);
                     volume.failed_moves = Some((count.saturating_add(1), self.proposal.at_ms));
                 }
