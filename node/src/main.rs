@@ -84,6 +84,12 @@ fn main() -> ExitCode {
         rung_web::exec_app();
     }
     if std::env::args().nth(1).as_deref() == Some(PROBE_ARGUMENT) {
+        if let Err(error) =
+            rung_launcher::check_staged(&std::env::current_exe().unwrap_or_default())
+        {
+            eprintln!("{error}");
+            return ExitCode::FAILURE;
+        }
         println!("{}", BuildInfo::own_json());
         return ExitCode::SUCCESS;
     }

@@ -142,6 +142,7 @@ pub fn start_mesh(
         incarnation: Incarnation(1),
         generation: Generation(1),
         authorise: Arc::new(|_| Ok(())),
+        accepts_previous: Arc::new(|| false),
         limits: MeshLimits::default(),
     };
     let handlers = Handlers {

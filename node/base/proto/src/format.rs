@@ -31,6 +31,14 @@
 /// The newest format that this program understands.
 pub const FORMAT: u32 = 22;
 
+/// The oldest format in which this program runs beside nodes of an earlier release. A cluster with
+/// older data stops all its nodes for the upgrade, and then goes straight to [`FORMAT`].
+pub const OLDEST_LIVE: u32 = 21;
+
+/// The file in a data directory that prevents a raise of the format. It is a file because the
+/// operator must be able to create it while an older release runs.
+pub const HOLD_FILE: &str = "hold-format";
+
 /// The HTTP header in which `ctl` announces the newest format that it understands.
 pub const FORMAT_HEADER: &str = "rung-format";
 

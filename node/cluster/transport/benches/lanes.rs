@@ -39,6 +39,7 @@ fn node(ca: &CertificateAuthority, id: u64, counted: Arc<Counted>) -> Mesh {
         incarnation: Incarnation(1),
         generation: Generation(1),
         authorise: Arc::new(|_| Ok(())),
+        accepts_previous: Arc::new(|| false),
         limits: MeshLimits::default(),
     };
     let calls = counted.clone();

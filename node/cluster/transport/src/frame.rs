@@ -172,11 +172,11 @@ pub(crate) enum LinkClass {
 }
 
 /// The newest version of this protocol that we speak.
-pub(crate) const PROTOCOL: u32 = 2;
+pub(crate) const PROTOCOL: u32 = 3;
 /// The first version with data connections.
 pub(crate) const DATA_PROTOCOL: u32 = 2;
-/// The oldest version of this protocol that we speak.
-pub(crate) const OLDEST_PROTOCOL: u32 = 1;
+/// The version of the previous release; see [`crate::MeshConfig::accepts_previous`].
+pub(crate) const PREVIOUS_PROTOCOL: u32 = PROTOCOL - 1;
 /// A greeting is at most this many bytes.
 pub(crate) const MAX_HELLO: usize = 4096;
 
@@ -195,12 +195,12 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    /// Whether there is a version that both speak.
-    pub(crate) fn check_protocol(&self) -> Result<(), String> {
-        if self.protocol < OLDEST_PROTOCOL || self.oldest_protocol > PROTOCOL {
+    /// Whether the sender supports a version from `oldest` to [`PROTOCOL`].
+    pub(crate) fn check_protocol(&self, oldest: u32) -> Result<(), String> {
+        if self.protocol < oldest || self.oldest_protocol > PROTOCOL {
             return Err(format!(
-                "the peer supports mesh versions {} to {}, this node {OLDEST_PROTOCOL} to \
-                 {PROTOCOL}",
+                "the peer supports mesh versions {} to {}, this node {oldest} to {PROTOCOL}; \
+                 upgrade the node with the older version of Rung",
                 self.oldest_protocol, self.protocol
             ));
         }
@@ -329,10 +329,14 @@ mod tests {
             generation: Generation(1),
             refused: None,
         };
-        assert!(hello.check_protocol().is_ok());
+        assert!(hello.check_protocol(PROTOCOL).is_ok());
         hello.oldest_protocol = PROTOCOL + 1;
-        assert!(hello.check_protocol().unwrap_err().contains("versions"));
+        assert!(hello.check_protocol(PROTOCOL).unwrap_err().contains("versions"));
         let encoded = encode_hello(&hello);
         assert_eq!(decode_hello(&encoded[2..]).unwrap(), hello);
+
+        (hello.oldest_protocol, hello.protocol) = (1, PREVIOUS_PROTOCOL);
+        assert!(hello.check_protocol(PREVIOUS_PROTOCOL).is_ok());
+        assert!(hello.check_protocol(PROTOCOL).unwrap_err().contains("upgrade the node"));
     }
 }

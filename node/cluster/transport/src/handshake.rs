@@ -8,7 +8,7 @@ use rung_proto::NodeId;
 use rustls_pki_types::CertificateDer;
 
 use crate::frame::{
-    Hello, LinkClass, MAX_HELLO, OLDEST_PROTOCOL, PROTOCOL, decode_hello, encode_hello,
+    Hello, LinkClass, MAX_HELLO, PREVIOUS_PROTOCOL, PROTOCOL, decode_hello, encode_hello,
 };
 use crate::identity::PeerIdentity;
 use crate::lane::Lane;
@@ -72,7 +72,7 @@ async fn greet(
             why.chars().take(300).collect::<String>()
         ));
     }
-    answer.check_protocol()?;
+    answer.check_protocol(mesh.oldest_protocol())?;
     let mut lanes = Vec::new();
     if class == LinkClass::Main {
         for lane in Lane::ALL {
@@ -95,7 +95,14 @@ pub(crate) async fn accept(
     let identity = identify(mesh, connection)?;
     let (mut send, mut recv) = connection.accept_bi().await.map_err(|error| explain(&error))?;
     let hello = read_hello(connection, &mut recv).await?;
-    let agreed = hello.check_protocol().and_then(|()| mesh.admit(&identity, hello.incarnation));
+    let versions = hello.check_protocol(mesh.oldest_protocol());
+    if let Err(why) = &versions
+        && mesh.incompatible_peers.lock().insert(identity.node)
+    {
+        let address = connection.remote_address();
+        tracing::warn!(peer = %identity.node, %address, why, "refused a node of another version");
+    }
+    let agreed = versions.and_then(|()| mesh.admit(&identity, hello.incarnation));
     let answer = mesh.hello(hello.class, agreed.clone().err());
     send.write_chunk(encode_hello(&answer))
         .await
@@ -207,10 +214,14 @@ fn explain_write(connection: &quinn::Connection, error: &quinn::WriteError) -> S
 }
 
 impl Inner {
+    fn oldest_protocol(&self) -> u32 {
+        if (self.accepts_previous)() { PREVIOUS_PROTOCOL } else { PROTOCOL }
+    }
+
     fn hello(&self, class: LinkClass, refused: Option<String>) -> Hello {
         Hello {
             protocol: PROTOCOL,
-            oldest_protocol: OLDEST_PROTOCOL,
+            oldest_protocol: self.oldest_protocol(),
             class,
             incarnation: self.incarnation,
             generation: self.generation(),

@@ -3,7 +3,7 @@
 mod config;
 mod streams;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -81,6 +81,9 @@ pub(crate) struct Inner {
     pub incarnation: Incarnation,
     pub limits: MeshLimits,
     authorise: Authorise,
+    pub accepts_previous: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The peers whose refusal for their version has been logged.
+    pub incompatible_peers: Mutex<HashSet<NodeId>>,
     pub handlers: Handlers,
     pub endpoint: quinn::Endpoint,
     pub data: DataPlane,
@@ -135,6 +138,8 @@ impl Mesh {
             local: LocalServer::new(&config.limits),
             limits: config.limits,
             authorise: config.authorise,
+            accepts_previous: config.accepts_previous,
+            incompatible_peers: Mutex::default(),
             handlers,
             endpoint: parts.endpoint,
             data,

@@ -3,6 +3,7 @@
 pub mod assemble;
 pub mod bootstrap;
 mod certificates;
+mod old_data;
 mod opening;
 mod removal;
 mod role_actor;

@@ -18,6 +18,7 @@ use rung_consensus::Group;
 use rung_control_plane::reconcile::{Action, is_quiet, reconcile};
 use rung_control_plane::{Command, View};
 use rung_proto::Code;
+use rung_proto::format::{FORMAT, OLDEST_LIVE};
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 
 use self::primaries::PrimaryEvents;
@@ -104,6 +105,12 @@ impl Leader {
         let generation = control.generation();
         if generation > state.generation {
             propose(control, Command::BeginGeneration { generation, node: me }, None).await;
+            return false;
+        }
+        // The mesh refuses the releases that wrote such a state, so no node needs to be waited for.
+        // The index guards against a state that is still being replayed.
+        if state.format < OLDEST_LIVE {
+            propose(control, Command::SetFormat { format: FORMAT }, Some(state.index)).await;
             return false;
         }
         let mut placements = Vec::new();

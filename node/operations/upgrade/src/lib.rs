@@ -11,12 +11,9 @@ use std::sync::Arc;
 use rung_api::{UpgradePhase, UpgradeStatus};
 use rung_host::Host;
 use rung_launcher::{BinaryStore, Process, Record};
-use rung_proto::format::{FORMAT, first_format};
+use rung_proto::format::{FORMAT, HOLD_FILE, first_format};
 use rung_runtime::ChildSpec;
 use tokio::sync::Notify;
-
-/// A file, because the operator must be able to create it while an older release runs.
-const HOLD_FILE: &str = "hold-format";
 
 pub struct Upgrades {
     host: Arc<Host>,

@@ -1,6 +1,7 @@
 //! The data of earlier releases, and rolling upgrades.
 
 mod commands;
+mod old_clusters;
 mod released_data;
 mod rolling_upgrade;
 pub mod upgrades;

@@ -57,6 +57,7 @@ fn start(authority: &CertificateAuthority, node: u64, incarnation: u64, seeds: V
         incarnation,
         generation: Generation(1),
         authorise: Arc::new(|_| Ok(())),
+        accepts_previous: Arc::new(|| false),
         limits: MeshLimits::default(),
     };
     let mesh = Mesh::start(config, handlers).unwrap();

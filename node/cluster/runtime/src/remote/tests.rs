@@ -37,6 +37,7 @@ fn mesh(authority: &CertificateAuthority, node: u64, services: &Arc<ServiceTable
         incarnation: Incarnation(4),
         generation: Generation(1),
         authorise: Arc::new(|_| Ok(())),
+        accepts_previous: Arc::new(|| false),
         limits: MeshLimits::default(),
     };
     let handlers = Handlers {

@@ -30,6 +30,9 @@ pub struct MeshConfig {
     /// Asked on both sides, once for each connection, after the peer has proved
     /// who it is.
     pub authorise: Authorise,
+    /// Whether peers with the protocol of earlier releases may connect, evaluated at each
+    /// handshake. Every release checks the versions on both sides, so a refusal is a partition.
+    pub accepts_previous: Arc<dyn Fn() -> bool + Send + Sync>,
     pub limits: MeshLimits,
 }
 

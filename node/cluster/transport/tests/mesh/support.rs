@@ -145,6 +145,7 @@ impl Cluster {
                 let refused = refuses.lock().unwrap().contains(&peer.node);
                 if refused { Err(format!("{} was removed", peer.node)) } else { Ok(()) }
             }),
+            accepts_previous: Arc::new(|| false),
             limits: setup.limits,
         };
         let mesh = Mesh::start(config, handlers)?;

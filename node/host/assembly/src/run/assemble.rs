@@ -64,7 +64,7 @@ fn open_log(data: &DataDir) -> Result<(Wal, Recovery), Failure> {
     })
 }
 
-fn known_state(data: &DataDir) -> State {
+pub(super) fn known_state(data: &DataDir) -> State {
     let stored = std::fs::read(data.join(follow::STATE_FILE)).ok();
     let state = stored.and_then(|bytes| encoding::decode::<State>(&bytes).ok());
     // A damaged file costs nothing but the head start: it is followed anew.
@@ -97,7 +97,7 @@ struct MeshParts {
 /// Starts the mesh and the membership protocol on it.
 fn start_mesh(
     beginning: &Beginning,
-    data: &DataDir,
+    data: &Arc<DataDir>,
     incarnation: Incarnation,
     published: &Published,
     generation: Generation,
@@ -109,6 +109,7 @@ fn start_mesh(
     let (services, streams) = (ServiceTable::new(), StreamTable::new());
     let state = published.state.subscribe();
     let addresses = Addresses::of(&beginning.settings);
+    let marked = Arc::downgrade(data);
     let config = MeshConfig {
         bind: addresses.mesh_listener,
         identity: beginning.identity.clone(),
@@ -119,6 +120,9 @@ fn start_mesh(
                 return Err(rung_transport::REMOVED.to_owned());
             }
             Ok(())
+        }),
+        accepts_previous: Arc::new(move || {
+            marked.upgrade().is_some_and(|data| data.accepts_previous_release())
         }),
         limits: limits.mesh(),
     };
@@ -174,6 +178,7 @@ pub fn start_host(
 
 async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Opening), Failure> {
     crate::run::removal::refuse_start(&data)?;
+    crate::run::old_data::adopt(&data).await?;
     let beginning = bootstrap::begin(start, &data).await?;
     if beginning.creation.is_none() {
         bootstrap::finish(&data, &beginning)?;

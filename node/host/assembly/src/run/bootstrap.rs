@@ -95,7 +95,7 @@ pub async fn begin(start: &Start, data: &DataDir) -> Result<Beginning, Failure> 
     }
 }
 
-fn load_identity(data: &DataDir) -> Result<NodeIdentity, Failure> {
+pub(super) fn load_identity(data: &DataDir) -> Result<NodeIdentity, Failure> {
     NodeIdentity::load(&data.join(IDENTITY_DIR)).map_err(|error| {
         Failure::new(Code::DataCorrupt, "the node's identity cannot be read")
             .because(error)

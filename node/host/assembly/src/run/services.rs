@@ -185,6 +185,11 @@ async fn control_group(node: Arc<Host>, call: IncomingCall) -> Result<Bytes, Cal
     }
     match request {
         ControlGroupRequest::Open { cluster_key } => {
+            // A voter no longer follows, so it would not notice that it joined an old cluster.
+            if node.control.may_have_joined_old_cluster() {
+                let what = "this node has not received the cluster's state yet";
+                return Err(Failure::new(Code::Precondition, what).into());
+            }
             let key: [u8; 32] = cluster_key
                 .try_into()
                 .map_err(|_| Failure::new(Code::Usage, "a cluster key must have 32 bytes"))?;
@@ -238,6 +243,7 @@ pub(crate) fn join_handler(cell: HostCell) -> JoinHandler {
                 JoinRequest::Storage(notice) => {
                     return rung_host::handle::storage_health::serve_notice(&node, notice).await;
                 }
+                JoinRequest::CheckVersion => return Ok(Bytes::new()),
                 JoinRequest::Join(joiner) => {
                     check_clock(joiner.now_ms)?;
                     LeaderRequest::Admit(joiner)

@@ -13,6 +13,7 @@ use rung_control_plane::state::formats;
 use rung_control_plane::state::sealed::ClusterKey;
 use rung_control_plane::{Answer, Command, Outcome, Proposal, State};
 use rung_membership::{MemberState, Membership};
+use rung_proto::format::OLDEST_LIVE;
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_runtime::{ActorAddress, CallOptions, RemoteError, Retry, TaskSet};
 use rung_transport::{CallError, Lane, Mesh};
@@ -125,6 +126,12 @@ impl Control {
 
     pub fn watch_state(&self) -> watch::Receiver<Arc<State>> {
         self.published.state.subscribe()
+    }
+
+    /// Whether the mesh accepts older releases, although no state has confirmed that the cluster's
+    /// format allows it. Only a node that has just joined can be wrong about that.
+    pub fn may_have_joined_old_cluster(&self) -> bool {
+        self.data.accepts_previous_release() && self.state().format < OLDEST_LIVE
     }
 
     pub fn published(&self) -> &Published {

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rand::seq::SliceRandom;
 use rung_control_plane::State;
-use rung_proto::format::FORMAT;
-use rung_proto::{NodeId, encoding};
+use rung_proto::format::{FORMAT, OLDEST_LIVE};
+use rung_proto::{Code, NodeId, encoding};
 use rung_transport::{Mesh, MeshStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::broadcast::error::RecvError;
@@ -44,7 +44,7 @@ pub async fn run(control: Control, mesh: Mesh, me: NodeId, known: impl Fn() -> V
                 if control.group().is_some() {
                     break;
                 }
-                if let Err(why) = follow_one(&control, &mesh, source).await {
+                if let Err(why) = follow_one(&control, &mesh, me, source).await {
                     tracing::debug!(%source, why, "the control state stream ended");
                 }
             }
@@ -71,7 +71,12 @@ fn sources(control: &Control, me: NodeId, known: impl Fn() -> Vec<NodeId>) -> Ve
     each.filter(|node| seen.insert(*node) && control.answers(*node)).collect()
 }
 
-async fn follow_one(control: &Control, mesh: &Mesh, source: NodeId) -> Result<(), String> {
+async fn follow_one(
+    control: &Control,
+    mesh: &Mesh,
+    me: NodeId,
+    source: NodeId,
+) -> Result<(), String> {
     let mut stream = mesh
         .open_stream(source, STREAM_FOLLOW, Bytes::new(), OPEN)
         .await
@@ -104,11 +109,28 @@ async fn follow_one(control: &Control, mesh: &Mesh, source: NodeId) -> Result<()
                 }
             }
         }
-        if let Some(state) = &state {
+        let Some(state) = &state else { continue };
+        if state.format >= OLDEST_LIVE || !control.may_have_joined_old_cluster() {
             publish(control, state);
+        } else if let Some(record) = state.nodes.get(&me) {
+            // A state without this node may come from a voter that is still replaying its log.
+            exit_old_cluster(state.format, &record.name);
         }
     }
     Ok(())
+}
+
+/// The leaders of older releases admit any newer node, and do not report their format to it.
+fn exit_old_cluster(format: u32, name: &str) -> ! {
+    tracing::error!(
+        code = %Code::Precondition,
+        why = format!("it has format {format}, and this version needs at least {OLDEST_LIVE}"),
+        next = format!(
+            "run `ctl node rm {name}`, upgrade the cluster, and join with an empty data directory"
+        ),
+        "this node has joined a cluster that is too old; the process exits"
+    );
+    std::process::exit(1)
 }
 
 fn publish(control: &Control, state: &State) {

@@ -124,6 +124,9 @@ pub enum JoinRequest {
     Join(Box<Joiner>),
     /// From a member that is not on the mesh: it is starting, or has isolated itself.
     Storage(Notice),
+    /// From a member that is about to open old data. The response is empty. Releases up to 0.8
+    /// cannot decode it, and refuse it with the code `usage`.
+    CheckVersion,
     /// Who is known by its key asks for a certificate in place of one that has
     /// expired.
     Renew {

@@ -33,6 +33,7 @@ use rung_control_plane::state::secrets::{
 use rung_control_plane::state::{NodeRecord, PublicAddress, formats, release_history};
 use rung_control_plane::{Answer, Command, State, plan as plan_change};
 use rung_membership::Membership;
+use rung_proto::format::OLDEST_LIVE;
 use rung_proto::{Code, Failure, Incarnation, NodeId, Role, encoding};
 use rung_transport::{CertificateAuthority, JoinToken, csr_public_key};
 
@@ -85,6 +86,15 @@ impl LeaderRequests {
     }
 
     async fn answer(&self, request: LeaderRequest) -> Result<LeaderAnswer, ProposeFailure> {
+        if matches!(
+            request,
+            LeaderRequest::Change(_)
+                | LeaderRequest::KeyedChange { .. }
+                | LeaderRequest::Restore(_)
+                | LeaderRequest::Admit(_)
+        ) {
+            self.wait_for_live_format().await?;
+        }
         match request {
             LeaderRequest::Change(request) => self.change(&request, None).await,
             LeaderRequest::KeyedChange { request, key, is_retry } => match is_retry {
@@ -172,6 +182,20 @@ impl LeaderRequests {
                 self.certificate_key(&domain).map_err(ProposeFailure::Refused)
             }
         }
+    }
+
+    /// Delays a request until the format of old data is raised, which is a leader's first change.
+    async fn wait_for_live_format(&self) -> Result<(), ProposeFailure> {
+        let mut state = self.control.watch_state();
+        let raised = state.wait_for(|state| state.format >= OLDEST_LIVE);
+        if tokio::time::timeout(BARRIER, raised).await.is_ok_and(|it| it.is_ok()) {
+            return Ok(());
+        }
+        Err(ProposeFailure::Refused(
+            Failure::new(Code::NoQuorum, "the cluster accepts no changes yet; nothing was changed")
+                .because("no majority of the voters has confirmed the upgrade of its format")
+                .next("start the other voters with this version, and try again"),
+        ))
     }
 
     /// Waits until this node has applied everything that was ever confirmed.

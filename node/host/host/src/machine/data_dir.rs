@@ -4,8 +4,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use rung_proto::format::{FORMAT, first_format};
+use rung_proto::format::{FORMAT, OLDEST_LIVE};
 use rung_proto::{Code, Failure, Incarnation, NodeId};
 use rung_sched::blocking;
 use rung_system::durable;
@@ -31,6 +32,8 @@ pub struct NodeFile {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    /// The content of the file `format`.
+    format: AtomicU32,
     /// Locked for as long as the process lives.
     _lock: File,
 }
@@ -79,7 +82,7 @@ impl DataDir {
             )
             .next("stop the other process, or specify a different --data"));
         }
-        let directory = Self { path, _lock: lock };
+        let directory = Self { path, format: AtomicU32::new(0), _lock: lock };
         directory.check_format()?;
         Ok(directory)
     }
@@ -87,7 +90,8 @@ impl DataDir {
     fn check_format(&self) -> Result<(), Failure> {
         let Some(found) = self.read_json::<u32>("format")? else {
             self.refuse_foreign()?;
-            return self.write_json("format", &first_format());
+            // A new node may join a cluster that still has nodes of the previous release.
+            return self.mark_format(OLDEST_LIVE);
         };
         if found > FORMAT {
             return Err(Failure::new(
@@ -97,7 +101,18 @@ impl DataDir {
             .because(format!("its format is {found}, and this build supports up to {FORMAT}"))
             .next("start it with that version or a newer one; nothing was changed"));
         }
+        self.format.store(found, Ordering::Release);
         Ok(())
+    }
+
+    /// The format that the directory is marked with.
+    pub fn format(&self) -> u32 {
+        self.format.load(Ordering::Acquire)
+    }
+
+    /// Whether the node's cluster may still have nodes of the previous release.
+    pub fn accepts_previous_release(&self) -> bool {
+        self.format() == OLDEST_LIVE
     }
 
     /// Marks the directory as that of a cluster that speaks a format: programs that do
@@ -106,10 +121,11 @@ impl DataDir {
     /// # Errors
     /// When the disk fails.
     pub fn mark_format(&self, format: u32) -> Result<(), Failure> {
-        match self.read_json::<u32>("format")? {
-            Some(marked) if marked >= format => Ok(()),
-            _ => self.write_json("format", &format),
+        if format > self.format() {
+            self.write_json("format", &format)?;
+            self.format.fetch_max(format, Ordering::AcqRel);
         }
+        Ok(())
     }
 
     /// Refuses a directory without a format that holds something: it is somebody
@@ -259,13 +275,14 @@ mod tests {
     fn the_format_of_the_cluster_is_marked_and_never_goes_back() {
         let place = tempfile::tempdir().unwrap();
         let directory = DataDir::open(place.path()).unwrap();
-        for (speaks, marked) in [(1, 1), (FORMAT, FORMAT), (1, FORMAT)] {
+        for (speaks, marked) in [(1, OLDEST_LIVE), (FORMAT, FORMAT), (1, FORMAT)] {
             directory.mark_format(speaks).unwrap();
             let read = fs::read_to_string(place.path().join("format")).unwrap();
             assert_eq!(read, marked.to_string());
+            assert_eq!(directory.accepts_previous_release(), marked == OLDEST_LIVE);
         }
         drop(directory);
-        assert!(DataDir::open(place.path()).is_ok());
+        assert_eq!(DataDir::open(place.path()).unwrap().format(), FORMAT);
     }
 
     #[test]

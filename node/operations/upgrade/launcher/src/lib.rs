@@ -16,6 +16,6 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
-pub use probe::{BuildInfo, PROBE_ARGUMENT, ProbeError, probe};
+pub use probe::{BuildInfo, OldCluster, PROBE_ARGUMENT, ProbeError, check_staged, probe};
 pub use startup::{Process, RestartError, ignore_hangup};
 pub use store::{BinaryStore, Fingerprint, Outcome, Record, StoreError, Trial};

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rung_proto::format::FORMAT;
+use rung_proto::format::{FORMAT, OLDEST_LIVE};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::store::{BinaryStore, marked_format};
 use crate::supervisor::spawn;
 
 /// With this argument, `rungd` prints its [`BuildInfo`] as JSON and exits.
@@ -33,6 +34,26 @@ impl BuildInfo {
     pub fn own_json() -> String {
         let own = Self { version: env!("CARGO_PKG_VERSION").to_owned(), format: FORMAT };
         serde_json::to_string(&own).unwrap_or_default()
+    }
+}
+
+/// An older node shows this as one line of at most 300 characters.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "`ctl upgrade` needs cluster format {OLDEST_LIVE}, and this cluster has {0}; finish an upgrade \
+     to 0.8 first, or stop every node, replace rungd and start them again; nothing was changed"
+)]
+pub struct OldCluster(u32);
+
+/// Refuses the probe of a binary that `ctl upgrade` has stored in a data directory of an old
+/// format. The node that probes it only checks that the binary is not older than itself.
+///
+/// # Errors
+/// When the binary cannot run beside the other nodes of that cluster.
+pub fn check_staged(binary: &Path) -> Result<(), OldCluster> {
+    match BinaryStore::data_dir_of(binary).and_then(marked_format) {
+        Some(format) if format < OLDEST_LIVE => Err(OldCluster(format)),
+        _ => Ok(()),
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rung_proto::format::FORMAT;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::store::{BinaryStore, Record, StoreError};
+use crate::store::{BinaryStore, Record, StoreError, marked_format};
 use crate::supervisor::{LAUNCHER_VARIABLE, RESTART_EXIT_CODE, Supervisor};
 
 /// Longer than a node's graceful shutdown, and shorter than the unit's `TimeoutStopSec`.
@@ -62,8 +62,7 @@ impl Process {
         if path == self.binary {
             return None;
         }
-        let format = std::fs::read_to_string(data_dir.join("format")).unwrap_or_default();
-        let is_too_old = format.trim().parse().is_ok_and(|format: u32| format > FORMAT);
+        let is_too_old = marked_format(data_dir).is_some_and(|format| format > FORMAT);
         (is_too_old || record.installed.is_some_and(|it| it.matches(&self.binary))).then_some(path)
     }
 

@@ -112,6 +112,11 @@ impl Record {
     }
 }
 
+/// The format that a data directory is marked with, if it can be read.
+pub(crate) fn marked_format(data_dir: &Path) -> Option<u32> {
+    fs::read_to_string(data_dir.join("format")).ok()?.trim().parse().ok()
+}
+
 /// All methods block on the disk.
 #[derive(Clone, Debug)]
 pub struct BinaryStore {
@@ -121,6 +126,12 @@ pub struct BinaryStore {
 impl BinaryStore {
     pub fn new(data_dir: &Path) -> Self {
         Self { dir: data_dir.join("upgrade") }
+    }
+
+    /// The data directory that stores a binary, if one does.
+    pub(crate) fn data_dir_of(binary: &Path) -> Option<&Path> {
+        let data_dir = binary.ancestors().nth(3)?;
+        binary.starts_with(Self::new(data_dir).dir).then_some(data_dir)
     }
 
     /// Each binary has its own directory, so that its process is named `rungd`.

@@ -230,3 +230,18 @@ fn the_data_directory_is_found_among_unknown_options() {
     assert_eq!(find("rungd --database x --data=d2"), Some("d2".into()));
     assert_eq!(find("rungd --data"), None);
 }
+
+#[test]
+fn only_a_binary_that_is_staged_in_an_old_data_directory_refuses_its_probe() {
+    use rung_proto::format::OLDEST_LIVE;
+
+    let data = tempfile::tempdir().unwrap();
+    let staged = BinaryStore::new(data.path()).path("0123");
+    assert_eq!(crate::check_staged(&staged), Ok(()));
+    fs::write(data.path().join("format"), OLDEST_LIVE.to_string()).unwrap();
+    assert_eq!(crate::check_staged(&staged), Ok(()));
+    fs::write(data.path().join("format"), (OLDEST_LIVE - 1).to_string()).unwrap();
+    let message = crate::check_staged(&staged).unwrap_err().to_string();
+    assert!(message.len() <= 300 && message.ends_with("nothing was changed"), "{message}");
+    assert_eq!(crate::check_staged(&data.path().join("local/bin/rungd")), Ok(()));
+}
