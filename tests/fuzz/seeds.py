@@ -557,7 +557,6 @@ def main():
          'ALTER TABLE t OWNER TO "A"; CREATE POLICY p ON t TO a, b USING (true); GRANT ALL ON t TO a;')
     seed("redis_reply", "rediss://me:a%20b@[::1]:7000/3", "*3\r\n$1\r\n0\r\n$-1\r\n-ERR no\r\n",
          "*4 +entries *1 *2 +1-1 *2 +a +b +groups *1 *2 +pending *1 *1 +2-1 ".replace(" ", "\r\n"))
-    seed("smtp_reply", "220 ready\r\n", "250-host\r\n250-STARTTLS\r\n250 AUTH PLAIN LOGIN\r\n", "354\n")
     seed("wal_record", *wal_bodies().values())
     batch = b"\1rungwal" + q(4096)
     seed("wal_segment", b"\1\0\x10" + bytes(64) + batch, b"\2\x01\x08" + b"rungwal" * 9, b"\0\0\0",

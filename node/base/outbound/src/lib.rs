@@ -21,7 +21,7 @@ use tokio_rustls::client::TlsStream;
 pub use crate::client::HttpConnection;
 use crate::proxy::Proxy;
 pub use crate::proxy::ProxyError;
-pub use crate::trust::{Trust, TrustError};
+pub use crate::trust::{Trust, TrustError, system_certificates};
 
 /// The environment variables that configure outbound connections.
 #[derive(Clone, Default)]
@@ -109,7 +109,7 @@ impl Connector {
         self.handshake(host, stream).await
     }
 
-    /// Starts TLS on a connection that is already open, as after SMTP's `STARTTLS`.
+    /// Starts TLS on a connection that is already open.
     ///
     /// # Errors
     /// When the handshake fails.

@@ -52,7 +52,7 @@ impl Trust<'_> {
             Self::SystemAnd(path) => (system(environment), read(path)?),
             Self::Only(pem) => (RootCertStore::empty(), pem.to_owned()),
         };
-        match add(&mut roots, &required) {
+        match roots.add_parsable_certificates(certificates(&required)).0 {
             0 => Err(TrustError::Empty),
             _ => Ok(roots),
         }
@@ -61,16 +61,21 @@ impl Trust<'_> {
 
 fn system(environment: &Environment) -> RootCertStore {
     let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+    roots.add_parsable_certificates(system_certificates(environment));
+    roots
+}
+
+/// The usable CA certificates of the system, without the built-in ones. It reads files.
+pub fn system_certificates(environment: &Environment) -> Vec<CertificateDer<'static>> {
     let default = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.is_file());
     let bundle = environment.cert_file.clone().or_else(default);
     let in_directories = environment.cert_dirs.iter().flat_map(|directory| {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         entries.take(MAX_FILES_PER_DIRECTORY).map(|entry| entry.path()).filter(|it| it.is_file())
     });
-    for pem in bundle.into_iter().chain(in_directories).filter_map(|path| read(&path).ok()) {
-        add(&mut roots, &pem);
-    }
-    roots
+    let files = bundle.into_iter().chain(in_directories).filter_map(|path| read(&path).ok());
+    let is_usable = |it: &CertificateDer<'_>| RootCertStore::empty().add(it.clone()).is_ok();
+    files.flat_map(|pem| certificates(&pem)).filter(is_usable).collect()
 }
 
 fn read(path: &Path) -> Result<String, TrustError> {
@@ -80,8 +85,6 @@ fn read(path: &Path) -> Result<String, TrustError> {
     error.filter(TextError::affects_ascii).map_or(Ok(pem), |error| Err(error.into()))
 }
 
-/// Returns the number of usable certificates.
-fn add(roots: &mut RootCertStore, pem: &str) -> usize {
-    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
-    roots.add_parsable_certificates(certificates).0
+fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect()
 }

@@ -26,5 +26,4 @@ pub use quorum::{QuorumWatch, has_quorum};
 pub use report::{findings, list, outages};
 pub use rules::Inputs;
 pub use rules::error_rate::{apps_to_examine, errors_query, traffic_query};
-pub use send::reply::{Reply, ReplyError};
 pub use send::{SEND_TIMEOUT, SendError, accepts_groups, send};

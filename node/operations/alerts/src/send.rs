@@ -1,7 +1,6 @@
 //! Delivers one notification to one endpoint.
 
 mod mail;
-pub(crate) mod reply;
 mod services;
 mod smtp;
 mod webhook;
@@ -14,7 +13,6 @@ use rung_outbound::{ConnectError, Connector, Environment, Trust};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::reply::ReplyError;
 use crate::Notification;
 use crate::text::one_line;
 
@@ -43,7 +41,7 @@ pub enum SendError {
     #[error("the monitor does not know this check; add the receiver again with a current URL")]
     UnknownCheck,
     #[error("the SMTP server's reply is invalid: {0}; check the port and --tls")]
-    Reply(#[from] ReplyError),
+    Reply(String),
     #[error("the SMTP server does not offer {0}")]
     Unsupported(&'static str),
     #[error("the SMTP server refused the login with code {code}: {text}")]
@@ -59,6 +57,15 @@ impl SendError {
     pub fn is_partial(&self) -> bool {
         matches!(self, Self::Recipients { accepted: 1.., .. })
     }
+
+    fn tls(error: &impl ToString) -> Self {
+        // This message would list host names, which are part of the URL.
+        let message = error.to_string();
+        Self::Tls(match message.contains("not valid for name") {
+            true => "the certificate is for another host name".to_owned(),
+            false => one_line(&message),
+        })
+    }
 }
 
 impl From<ConnectError> for SendError {
@@ -67,14 +74,7 @@ impl From<ConnectError> for SendError {
             ConnectError::InvalidHost(_) => Self::Invalid("host"),
             ConnectError::Network(error) => Self::Network(error),
             ConnectError::Proxy(error) => Self::Proxy(error),
-            ConnectError::Tls(error) => {
-                // This message would list host names, which are part of the URL.
-                let message = error.to_string();
-                Self::Tls(match message.contains("not valid for name") {
-                    true => "the certificate is for another host name".to_owned(),
-                    false => one_line(&message),
-                })
-            }
+            ConnectError::Tls(error) => Self::tls(&error),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::Notification;
 pub(super) fn compose(
     mail: &MailEndpoint,
     notification: &Notification,
-) -> Result<Vec<u8>, SendError> {
+) -> Result<Message, SendError> {
     let mailbox = |name: Option<&str>, address: &str| {
         let address = address.parse().map_err(|_| SendError::Invalid("mail address"))?;
         Ok::<_, SendError>(Mailbox::new(name.map(str::to_owned), address))
@@ -36,6 +36,5 @@ pub(super) fn compose(
     for address in &mail.to {
         builder = builder.to(mailbox(None, address)?);
     }
-    let message = builder.body(notification.body()).map_err(|_| SendError::Invalid("envelope"))?;
-    Ok(message.formatted())
+    builder.body(notification.body()).map_err(|_| SendError::Invalid("envelope"))
 }

@@ -1,121 +1,129 @@
 //! Submits one message by SMTP.
 //!
-//! lettre's transport is not used, because it has its own TLS configuration and would not trust
-//! the same CAs as the node's other outbound connections.
+//! It uses lettre's connection instead of its transport, which does not report refused recipients.
 
+use std::error::Error as _;
+use std::fmt::Display;
 use std::io;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use lettre::Message;
+use lettre::transport::smtp::Error;
+use lettre::transport::smtp::authentication::Mechanism;
+use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, TlsParameters};
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
+use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::response::Response;
 use rung_api::{MailEndpoint, MailLogin, MailTls};
 use rung_outbound::Environment;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::UdpSocket;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::reply::Reply;
-use super::{SEND_TIMEOUT, SendError, connector};
+use super::{SEND_TIMEOUT, SendError};
 use crate::text::one_line;
+
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn submit(
     mail: &MailEndpoint,
-    message: &[u8],
+    message: &Message,
     environment: &Environment,
 ) -> Result<(), SendError> {
-    let connecting = timeout(SEND_TIMEOUT, TcpStream::connect((mail.host.as_str(), mail.port)));
-    let stream = connecting.await.map_err(|_| SendError::Timeout(SEND_TIMEOUT))??;
-    // An address literal is the valid greeting of a client without a domain name.
-    let hello = match stream.local_addr()?.ip() {
-        IpAddr::V4(address) => format!("EHLO [{address}]"),
-        IpAddr::V6(address) => format!("EHLO [IPv6:{address}]"),
-    };
-    let mut plain = Session { stream, mail };
-    if mail.tls != MailTls::Implicit {
-        plain.expect("the connection", 2).await?;
-    }
-    match mail.tls {
-        MailTls::None => return plain.transact(&hello, None, message).await,
-        MailTls::Implicit => {}
-        MailTls::Starttls => {
-            if !plain.command("EHLO", &hello, 2).await?.offers("STARTTLS", None) {
-                return Err(SendError::Unsupported("STARTTLS"));
-            }
-            plain.command("STARTTLS", "STARTTLS", 2).await?;
+    let server = (mail.host.as_str(), mail.port);
+    let hello = address_literal(server).await.unwrap_or_default();
+    let tls = || tls_parameters(mail.host.clone(), environment.clone());
+    let implicit = if mail.tls == MailTls::Implicit { Some(tls().await?) } else { None };
+    let connecting =
+        AsyncSmtpConnection::connect_tokio1(server, Some(SEND_TIMEOUT), &hello, implicit, None);
+    let mut connection = connecting.await.map_err(|it| explain(mail, "the connection", &it))?;
+    if mail.tls == MailTls::Starttls {
+        if !connection.can_starttls() {
+            return Err(SendError::Unsupported("STARTTLS"));
         }
+        let started = connection.starttls(tls().await?, &hello).await;
+        started.map_err(|error| explain(mail, "STARTTLS", &error))?;
     }
-    let stream = connector(environment).await?.handshake(&mail.host, plain.stream).await?;
-    let mut secure = Session { stream, mail };
-    if mail.tls == MailTls::Implicit {
-        secure.expect("the connection", 2).await?;
-    }
-    secure.transact(&hello, mail.login.as_ref(), message).await
+    let mut session = Session { connection, mail };
+    let outcome = session.transact(message).await;
+    let _ = timeout(QUIT_TIMEOUT, session.connection.abort()).await;
+    outcome
 }
 
-struct Session<'a, S> {
-    stream: S,
+/// The greeting of a client without a domain name is its address. Connecting a UDP socket finds
+/// that address, and sends nothing.
+async fn address_literal(server: (&str, u16)) -> Option<ClientId> {
+    for any in ["0.0.0.0:0", "[::]:0"] {
+        let socket = UdpSocket::bind(any).await.ok()?;
+        if socket.connect(server).await.is_ok() {
+            return Some(match socket.local_addr().ok()?.ip() {
+                IpAddr::V4(address) => ClientId::Ipv4(address),
+                IpAddr::V6(address) => ClientId::Ipv6(address),
+            });
+        }
+    }
+    None
+}
+
+/// Trusts the same CAs as webhooks: the built-in ones, and those of the system.
+async fn tls_parameters(
+    host: String,
+    environment: Environment,
+) -> Result<TlsParameters, SendError> {
+    let system = spawn_blocking(move || rung_outbound::system_certificates(&environment)).await;
+    let system = system.map_err(io::Error::other)?.into_iter();
+    let roots = system.filter_map(|der| Certificate::from_der(der.to_vec()).ok());
+    let builder = roots.fold(TlsParameters::builder(host), |it, ca| it.add_root_certificate(ca));
+    builder.build().map_err(|error| SendError::tls(&error))
+}
+
+struct Session<'a> {
+    connection: AsyncSmtpConnection,
     mail: &'a MailEndpoint,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Session<'_, S> {
-    async fn transact(
-        &mut self,
-        hello: &str,
-        login: Option<&MailLogin>,
-        message: &[u8],
-    ) -> Result<(), SendError> {
-        let extensions = self.command("EHLO", hello, 2).await?;
-        if let Some(login) = login {
-            self.log_in(login, &extensions).await.map_err(|error| match error {
+impl Session<'_> {
+    async fn transact(&mut self, message: &Message) -> Result<(), SendError> {
+        if let Some(login) = self.mail.login.as_ref().filter(|_| self.connection.is_encrypted()) {
+            self.log_in(login).await.map_err(|error| match error {
                 SendError::Refused { code, text, .. } => SendError::Login { code, text },
                 other => other,
             })?;
         }
-        let mail = self.mail;
-        self.command("the sender", &format!("MAIL FROM:<{}>", mail.from), 2).await?;
-        let outcome = match self.add_recipients().await {
-            Err(error) if !error.is_partial() => return Err(error),
-            outcome => outcome,
-        };
-        self.command("DATA", "DATA", 3).await?;
-        self.write(&dot_stuffed(message)).await?;
-        self.expect("the message", 2).await?;
-        // The message has been accepted, whatever happens now.
-        let _ = self.write(b"QUIT\r\n").await;
-        let _ = self.stream.shutdown().await;
-        outcome
-    }
-
-    /// One mailbox that no longer exists must not keep alerts from the other recipients.
-    async fn add_recipients(&mut self) -> Result<(), SendError> {
-        let (mail, mut refusals) = (self.mail, Vec::new());
-        for address in &mail.to {
-            match self.command("a recipient", &format!("RCPT TO:<{address}>"), 2).await {
-                Ok(_) => {}
+        let (envelope, mut refusals) = (message.envelope(), Vec::new());
+        self.command("the sender", Mail::new(envelope.from().cloned(), Vec::new()), 2).await?;
+        for address in envelope.to() {
+            match self.command("a recipient", Rcpt::new(address.clone(), Vec::new()), 2).await {
+                // One mailbox that no longer exists must not keep alerts from the others.
                 Err(SendError::Refused { code: code @ 500.., text, .. }) => {
                     refusals.push(format!("{address} ({code} {text})"));
                 }
-                Err(error) => return Err(error),
+                result => result?,
             }
         }
-        if refusals.is_empty() {
-            return Ok(());
+        let accepted = envelope.to().len() - refusals.len();
+        if accepted > 0 {
+            self.command("DATA", Data, 3).await?;
+            let reply = self.connection.message(&message.formatted()).await;
+            self.expect("the message", reply, 2)?;
         }
-        let accepted = mail.to.len() - refusals.len();
-        Err(SendError::Recipients { refused: refusals.join(", "), accepted })
+        match refusals.is_empty() {
+            true => Ok(()),
+            false => Err(SendError::Recipients { refused: refusals.join(", "), accepted }),
+        }
     }
 
-    async fn log_in(&mut self, login: &MailLogin, extensions: &Reply) -> Result<(), SendError> {
-        let MailLogin { user, password } = login;
-        if extensions.offers("AUTH", Some("PLAIN")) {
-            let credentials = STANDARD.encode(format!("\0{user}\0{password}"));
-            self.command("AUTH", &format!("AUTH PLAIN {credentials}"), 2).await?;
-        } else if extensions.offers("AUTH", Some("LOGIN")) {
-            self.command("AUTH", "AUTH LOGIN", 3).await?;
-            self.command("AUTH", &STANDARD.encode(user), 3).await?;
-            self.command("AUTH", &STANDARD.encode(password), 2).await?;
-        } else {
-            return Err(SendError::Unsupported("AUTH PLAIN or AUTH LOGIN"));
+    /// lettre's `auth` would miss servers that offer only `AUTH=LOGIN`, or word its prompts differently.
+    async fn log_in(&mut self, login: &MailLogin) -> Result<(), SendError> {
+        let [plain, password, user, ..] = secrets(login);
+        if self.connection.server_info().supports_auth_mechanism(Mechanism::Plain) {
+            return self.command("AUTH", format!("AUTH PLAIN {plain}\r\n"), 2).await;
+        }
+        for (line, class) in [("AUTH LOGIN", 3), (&user, 3), (&password, 2)] {
+            self.command("AUTH", format!("{line}\r\n"), class).await?;
         }
         Ok(())
     }
@@ -123,35 +131,38 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<'_, S> {
     async fn command(
         &mut self,
         step: &'static str,
-        line: &str,
+        command: impl Display,
         class: u16,
-    ) -> Result<Reply, SendError> {
-        self.write(format!("{line}\r\n").as_bytes()).await?;
-        self.expect(step, class).await
+    ) -> Result<(), SendError> {
+        let reply = self.connection.command(command).await;
+        self.expect(step, reply, class)
     }
 
-    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes).await?;
-        self.stream.flush().await
-    }
-
-    /// Reads a reply whose code must begin with the digit `class`.
-    async fn expect(&mut self, step: &'static str, class: u16) -> Result<Reply, SendError> {
-        let mut buffer = Vec::with_capacity(1024);
-        let reply = loop {
-            if self.stream.read_buf(&mut buffer).await? == 0 {
-                return Err(io::Error::other("the SMTP server closed it").into());
-            }
-            if let Some(reply) = Reply::parse(&buffer)? {
-                break reply;
-            }
-        };
-        if reply.code / 100 == class {
-            return Ok(reply);
+    /// The reply's code must begin with the digit `class`.
+    fn expect(
+        &self,
+        step: &'static str,
+        reply: Result<Response, Error>,
+        class: u16,
+    ) -> Result<(), SendError> {
+        match u16::from(reply.map_err(|error| explain(self.mail, step, &error))?.code()) {
+            code if code / 100 == class => Ok(()),
+            code => Err(SendError::Refused { step, code, text: "is unexpected here".to_owned() }),
         }
-        let secrets = self.mail.login.iter().flat_map(secrets);
-        let text = secrets.fold(reply.lines.join(" "), |text, it| text.replace(it.as_str(), "***"));
-        Err(SendError::Refused { step, code: reply.code, text: one_line(&text) })
+    }
+}
+
+fn explain(mail: &MailEndpoint, step: &'static str, error: &Error) -> SendError {
+    let cause = std::iter::successors(error.source(), |&it| it.source()).last();
+    let text = cause.map(ToString::to_string).unwrap_or_default();
+    let secrets = mail.login.iter().flat_map(secrets);
+    let redacted = one_line(&secrets.fold(text.clone(), |text, it| text.replace(&it, "***")));
+    let kind = cause.and_then(|it| it.downcast_ref()).map(io::Error::kind);
+    match error.status() {
+        Some(code) => SendError::Refused { step, code: code.into(), text: redacted },
+        None if error.is_response() => SendError::Reply(redacted),
+        None if kind == Some(io::ErrorKind::InvalidData) => SendError::tls(&text),
+        None => io::Error::other(text).into(),
     }
 }
 
@@ -159,18 +170,4 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Session<'_, S> {
 fn secrets(MailLogin { user, password }: &MailLogin) -> [String; 5] {
     let plain = STANDARD.encode(format!("\0{user}\0{password}"));
     [plain, STANDARD.encode(password), STANDARD.encode(user), password.clone(), user.clone()]
-}
-
-/// The message with leading dots doubled, and the line that ends it (RFC 5321, 4.5.2).
-fn dot_stuffed(message: &[u8]) -> Vec<u8> {
-    let mut data = Vec::with_capacity(message.len() + 16);
-    for line in message.split_inclusive(|byte| *byte == b'\n') {
-        data.extend(line.first().filter(|first| **first == b'.'));
-        data.extend_from_slice(line);
-    }
-    if !data.ends_with(b"\r\n") {
-        data.extend_from_slice(b"\r\n");
-    }
-    data.extend_from_slice(b".\r\n");
-    data
 }

@@ -4,7 +4,7 @@ use rung_api::{Delivered, MailEndpoint, MailLogin, MailTls};
 
 use super::servers::Server;
 use super::*;
-use crate::{Reply, ReplyError, SendError, send};
+use crate::{SendError, send};
 
 const HOST: &str = "127.0.0.1";
 
@@ -32,18 +32,22 @@ fn webhook(scheme: &str, server: &Server) -> AlertEndpoint {
     AlertEndpoint::Webhook { url }
 }
 
-/// Returns the outcome, and what the server has received.
-async fn mail(tls: MailTls, stage: Delivered, replies: &[(&str, &str)]) -> (String, String) {
-    let server = Server::new(HOST).await;
+fn mail_endpoint(tls: MailTls, server: &Server) -> AlertEndpoint {
     let login = MailLogin { user: "ops".to_owned(), password: "s3cret".to_owned() };
-    let endpoint = AlertEndpoint::Mail(Box::new(MailEndpoint {
+    AlertEndpoint::Mail(Box::new(MailEndpoint {
         host: HOST.to_owned(),
         port: server.port(),
         tls,
         from: "rung@shop.test".to_owned(),
         to: vec!["a@shop.test".to_owned(), "b@shop.test".to_owned()],
         login: (tls != MailTls::None).then_some(login),
-    }));
+    }))
+}
+
+/// Returns the outcome, and what the server has received.
+async fn mail(tls: MailTls, stage: Delivered, replies: &[(&str, &str)]) -> (String, String) {
+    let server = Server::new(HOST).await;
+    let endpoint = mail_endpoint(tls, &server);
     tokio::join!(attempt(&endpoint, stage, &server), server.smtp(tls == MailTls::Implicit, replies))
 }
 
@@ -177,7 +181,9 @@ async fn mail_works_with_auth_login_and_one_unknown_recipient() {
 async fn refusals_are_errors_and_the_password_never_travels_without_tls() {
     for (reply, expected, logs_in) in [
         (("EHLO", "250-mail.test\r\n250 AUTH PLAIN"), "does not offer STARTTLS", false),
-        (("STARTTLS", "220 ok\r\n250 injected"), "unexpected data follows it", false),
+        (("STARTTLS", "220 ok\r\n250 injected"), "unexpected data after the STARTTLS", false),
+        (("AUTH", "no SMTP: s3cret"), "reply is invalid", true),
+        (("DATA", "250 ok"), "refused DATA: 250", true),
         (("AUTH", "535 bad: AG9wcwBzM2NyZXQ="), "refused the login with code 535: bad: ***", true),
         (("MAIL", "553 ops may not send"), "refused the sender: 553 *** may not send", true),
         (("RCPT", "550 unknown"), "b@shop.test (550 unknown); 0 of the", true),
@@ -185,21 +191,29 @@ async fn refusals_are_errors_and_the_password_never_travels_without_tls() {
         (("From:", "552 full"), "refused the message: 552 full", true),
     ] {
         let (outcome, transcript) = mail(MailTls::Starttls, Delivered::Firing, &[reply]).await;
-        assert!(outcome.contains(expected), "{outcome}");
+        assert!(outcome.contains(expected) && !outcome.contains("s3cret"), "{outcome}");
         assert_eq!(transcript.contains("AUTH"), logs_in, "{transcript}");
     }
 }
 
-#[test]
-fn replies_are_parsed_only_when_complete() {
-    let whole = b"250-a\r\n250\r\n";
-    assert!((0..whole.len()).all(|length| Reply::parse(&whole[..length]) == Ok(None)));
-    let lines = vec!["a".to_owned(), String::new()];
-    assert_eq!(Reply::parse(whole), Ok(Some(Reply { code: 250, lines })));
-    for malformed in ["HTTP/1.1 400\r\n", "250-a\r\n550 b\r\n", "2500\r\n", "\n"] {
-        assert_eq!(Reply::parse(malformed.as_bytes()), Err(ReplyError::Malformed), "{malformed}");
+#[tokio::test]
+async fn mail_needs_a_trusted_certificate_for_its_host() {
+    for tls in [MailTls::Implicit, MailTls::Starttls] {
+        let (named, unknown) = (Server::new("other.test").await, Server::new(HOST).await);
+        for (server, cause) in
+            [(&named, "the certificate is for another host"), (&unknown, "invalid peer")]
+        {
+            let endpoint = mail_endpoint(tls, server);
+            let sent = attempt(&endpoint, Delivered::Firing, &named);
+            let (outcome, transcript) =
+                tokio::join!(sent, server.smtp(tls == MailTls::Implicit, &[]));
+            assert!(
+                outcome.starts_with(&format!("the TLS handshake failed: {cause}")),
+                "{outcome}"
+            );
+            assert!(!transcript.contains("AUTH"), "{transcript}");
+        }
     }
-    assert_eq!(Reply::parse(&[b'2'; 20_000]), Err(ReplyError::TooLong));
 }
 
 #[tokio::test]
