@@ -6,17 +6,46 @@ use std::io;
 use std::pin::{Pin, pin};
 
 use http::{Request, Response, Uri};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::{Body, Bytes, Incoming};
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::{ConnectError, Connector};
 
 type Cause = Box<dyn Error + Send + Sync>;
 type Driver = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// More than the load balancer accepts from an app and adds to it.
+const MAX_APP_HEADERS: usize = 1024;
+/// What [`Uri`] refuses in a path or a query.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+
+/// Why a request to an app has no response.
+#[derive(Debug, thiserror::Error)]
+pub enum GetError {
+    #[error("the request is invalid: {0}")]
+    Request(#[from] http::Error),
+    #[error("the connection closed without a response")]
+    Closed,
+    #[error("the response is not HTTP/1.1 ({0})")]
+    NotHttp(hyper::Error),
+    #[error("{}", .0.source().unwrap_or(.0))]
+    Broken(hyper::Error),
+}
+
+impl From<hyper::Error> for GetError {
+    fn from(error: hyper::Error) -> Self {
+        match error {
+            _ if error.is_parse() => Self::NotHttp(error),
+            _ if error.is_incomplete_message() || error.is_canceled() => Self::Closed,
+            _ => Self::Broken(error),
+        }
+    }
+}
 
 /// A connection for requests with bodies of type `B`.
 pub struct HttpConnection<B> {
@@ -38,19 +67,22 @@ impl<B: Body<Data: Send, Error: Into<Cause>> + Send + 'static> HttpConnection<B>
         port: u16,
         tls: Option<&Connector>,
     ) -> Result<Self, ConnectError> {
+        let failed = |error| ConnectError::Network(io::Error::other(error));
         if let Some(tls) = tls {
-            return Self::start(tls.connect(host, port).await?).await;
+            return Self::start(tls.connect(host, port).await?, &Builder::new())
+                .await
+                .map_err(failed);
         }
         let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
         let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-        Self::start(stream.map_err(ConnectError::Network)?).await
+        Self::start(stream.map_err(ConnectError::Network)?, &Builder::new()).await.map_err(failed)
     }
 
     async fn start(
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> Result<Self, ConnectError> {
-        let failed = |error| ConnectError::Network(io::Error::other(error));
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(failed)?;
+        options: &Builder,
+    ) -> hyper::Result<Self> {
+        let (sender, connection) = options.handshake(TokioIo::new(stream)).await?;
         // The connection's errors also reach the response and its body.
         Ok(Self { sender, driver: Some(Box::pin(async move { drop(connection.await) })) })
     }
@@ -74,6 +106,31 @@ impl<B: Body<Data: Send, Error: Into<Cause>> + Send + 'static> HttpConnection<B>
     /// The whole body of a response. Fails if it exceeds `max_bytes`.
     pub async fn collect(&mut self, body: Incoming, max_bytes: usize) -> Result<Bytes, Cause> {
         Ok(drive(&mut self.driver, Limited::new(body, max_bytes).collect()).await?.to_bytes())
+    }
+}
+
+impl HttpConnection<Empty<Bytes>> {
+    /// Sends the only request of a connection to an app, and accepts at least the responses that
+    /// the load balancer accepts. Read the body with [`Self::read`].
+    pub async fn get(
+        stream: TcpStream,
+        path: &str,
+        headers: impl IntoIterator<Item = (&str, String)>,
+    ) -> Result<(Self, Response<Incoming>), GetError> {
+        let request = Request::get(utf8_percent_encode(path, ESCAPED).to_string());
+        let request = headers.into_iter().fold(request, |it, (name, value)| it.header(name, value));
+        let request =
+            request.header("accept", "*/*").header("connection", "close").body(Empty::new())?;
+        let mut options = Builder::new();
+        options.title_case_headers(true).max_headers(MAX_APP_HEADERS);
+        options.ignore_invalid_headers_in_responses(true);
+        // hyper refuses a response that arrives before its request, so reads wait at a barrier.
+        let ((reader, writer), (barrier, release)) = (stream.into_split(), tokio::io::duplex(1));
+        let mut connection =
+            Self::start(tokio::io::join(barrier.chain(reader), writer), &options).await?;
+        let (response, ()) =
+            tokio::join!(biased; connection.send(request), async { drop(release) });
+        Ok((connection, response?))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Connects to servers outside the cluster, with the trust store and proxy of the system.
 //!
-//! The ACME, S3, registry, webhook and OTLP clients share it. Callers set the deadlines.
+//! The ACME, S3, registry, webhook and OTLP clients share it, and health checks use its HTTP client.
+//! Callers set the deadlines.
 
 mod client;
 mod proxy;
@@ -18,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-pub use crate::client::HttpConnection;
+pub use crate::client::{GetError, HttpConnection};
 use crate::proxy::Proxy;
 pub use crate::proxy::ProxyError;
 pub use crate::trust::{Trust, TrustError, system_certificates};

@@ -144,3 +144,20 @@ fn no_proxy_and_loopback_bypass_the_proxy() {
     }
     assert!(Proxy::of(&environment("*")).is_none());
 }
+
+#[tokio::test]
+async fn an_app_may_respond_before_it_reads_the_request() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (mut app, _) = listener.accept().await.unwrap();
+    app.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    stream.readable().await.unwrap();
+    let sent = HttpConnection::get(stream, "/<a>?b=\"c\"", [("host", "a.test".to_owned())]).await;
+    assert_eq!(sent.unwrap().1.status(), 204);
+    let mut request = String::new();
+    app.read_to_string(&mut request).await.unwrap();
+    assert!(
+        request.starts_with("GET /%3Ca%3E?b=%22c%22 HTTP/1.1\r\nHost: a.test\r\n"),
+        "{request}"
+    );
+}

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rung_bundle::Manifest;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rung_outbound::{GetError, HttpConnection};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -25,11 +25,7 @@ pub enum Unhealthy {
     #[error("GET {path} returned {status}{advice}")]
     Status { path: String, status: u16, advice: &'static str },
     #[error("GET {0}: {1}")]
-    Broken(String, std::io::Error),
-    #[error("GET {0}: the connection closed without a response")]
-    Closed(String),
-    #[error("GET {0}: {1}")]
-    NotHttp(String, &'static str),
+    Http1(String, GetError),
     #[error(transparent)]
     Http2(#[from] health_h2c::Unhealthy),
 }
@@ -38,7 +34,7 @@ pub(crate) struct Response {
     pub status: u16,
     /// The target of a redirect.
     pub location: Option<String>,
-    /// The start of an HTTP/1 response, with its head.
+    /// The head of an HTTP/1 response, and the start of its decoded body.
     pub text: String,
 }
 
@@ -116,37 +112,28 @@ impl<'a> Client<'a> {
         .await
     }
 
-    async fn get_http1(&self, mut stream: TcpStream, path: &str) -> Result<Response, Unhealthy> {
-        let mut request = format!(
-            "GET {path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: rung-health\r\nAccept: */*\r\n",
-            self.host()
-        );
-        for (name, value) in self.proxy_headers() {
-            request.extend([name, ": ", value.as_str(), "\r\n"]);
+    async fn get_http1(&self, stream: TcpStream, path: &str) -> Result<Response, Unhealthy> {
+        let own = [("Host", self.host()), ("User-Agent", "rung-health".to_owned())];
+        let sent =
+            HttpConnection::get(stream, path, own.into_iter().chain(self.proxy_headers())).await;
+        let (mut connection, response) =
+            sent.map_err(|it| Unhealthy::Http1(path.to_owned(), it))?;
+        let (head, mut body) = response.into_parts();
+        let mut bytes = format!("{:?} {}\r\n", head.version, head.status).into_bytes();
+        for (name, value) in &head.headers {
+            bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
         }
-        request += "Connection: close\r\n\r\n";
-        let failed = |error| Unhealthy::Broken(path.to_owned(), error);
-        stream.write_all(request.as_bytes()).await.map_err(failed)?;
-        let mut bytes = Vec::new();
-        let status = loop {
-            if bytes.len() >= MAX_ANSWER || stream.read_buf(&mut bytes).await.map_err(failed)? == 0
-            {
-                return Err(Unhealthy::Closed(path.to_owned()));
-            }
-            let parsed = parse_status(&bytes);
-            if let Some(status) = parsed.map_err(|why| Unhealthy::NotHttp(path.to_owned(), why))? {
-                break status;
-            }
-        };
+        bytes.extend(b"\r\n");
         // An app whose response is cut off would log an error every second.
         let deadline = Instant::now() + self.body_timeout;
         while bytes.len() < MAX_ANSWER
-            && matches!(timeout_at(deadline, stream.read_buf(&mut bytes)).await, Ok(Ok(1..)))
+            && let Ok(Ok(Some(data))) = timeout_at(deadline, connection.read(&mut body)).await
         {
+            bytes.extend_from_slice(&data);
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        let location = header(&text, "location").filter(|_| (300..400).contains(&status));
-        Ok(Response { status, location: location.map(str::to_owned), text })
+        let location = header(&text, "location").filter(|_| head.status.is_redirection());
+        Ok(Response { status: head.status.as_u16(), location: location.map(str::to_owned), text })
     }
 }
 
@@ -154,63 +141,4 @@ pub(crate) fn header<'a>(response: &'a str, name: &str) -> Option<&'a str> {
     let mut fields =
         response.lines().take_while(|it| !it.is_empty()).filter_map(|it| it.split_once(':'));
     fields.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
-}
-
-/// Reads the final status from the start of an HTTP/1 answer; `None` if more
-/// bytes are needed. Interim answers (1xx) are passed over.
-///
-/// # Errors
-/// When it is not HTTP/1.
-pub fn parse_status(mut bytes: &[u8]) -> Result<Option<u16>, &'static str> {
-    const NOT_HTTP: &str = "the response is not HTTP/1.1";
-    loop {
-        let start = b"HTTP/1.";
-        let known = bytes.len().min(start.len());
-        if bytes[..known] != start[..known] {
-            return Err(NOT_HTTP);
-        }
-        let Some(line) = bytes.get(..12) else {
-            return Ok(None);
-        };
-        let digits = &line[9..12];
-        if line[8] != b' ' || !digits.iter().all(u8::is_ascii_digit) || digits[0] == b'0' {
-            return Err(NOT_HTTP);
-        }
-        let status = digits.iter().fold(0, |value, digit| value * 10 + u16::from(digit - b'0'));
-        if status >= 200 {
-            return Ok(Some(status));
-        }
-        match bytes.windows(4).position(|window| window == b"\r\n\r\n") {
-            Some(end) => bytes = &bytes[end + 4..],
-            None => return Ok(None),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_status_is_read_from_any_prefix_of_an_answer() {
-        assert_eq!(parse_status(b""), Ok(None));
-        assert_eq!(parse_status(b"HTTP/1.1 20"), Ok(None));
-        assert_eq!(parse_status(b"HTTP/1.1 200 OK\r\n"), Ok(Some(200)));
-        assert_eq!(parse_status(b"HTTP/1.0 503"), Ok(Some(503)));
-        assert_eq!(
-            parse_status(b"HTTP/1.1 103 Early\r\nA: b\r\n\r\nHTTP/1.1 204 x"),
-            Ok(Some(204))
-        );
-        assert_eq!(parse_status(b"HTTP/1.1 100 Continue\r\n\r\n"), Ok(None));
-        assert!(parse_status(b"SSH-2.0").is_err());
-        assert!(parse_status(b"HTTP/1.1 0x0 ").is_err());
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn no_answer_makes_it_panic(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
-            let _ = parse_status(&bytes);
-            let _ = parse_status(&[b"HTTP/1.1 100 x\r\n\r\nHTTP/1.".as_slice(), &bytes].concat());
-        }
-    }
 }

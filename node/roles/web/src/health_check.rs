@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rung_api::page::{PageReport, PageResult};
 use rung_bundle::Manifest;
+use rung_outbound::GetError::NotHttp;
 use tokio::time::timeout;
 
 use crate::Predecessors;
@@ -166,8 +167,10 @@ impl HealthCheck {
         let body_timeout = BODY_TIMEOUT.min(timeout / 2);
         let result = match page_result(Client { timeout, body_timeout, ..client }).await {
             Ok(result) => result,
-            Err(Unhealthy::NotHttp(..)) if self.rules != Rules::Strict => PageResult::NotHttp,
-            Err(error @ (Unhealthy::Connect(..) | Unhealthy::NotHttp(..))) => {
+            Err(Unhealthy::Http1(_, NotHttp(_))) if self.rules != Rules::Strict => {
+                PageResult::NotHttp
+            }
+            Err(error @ (Unhealthy::Connect(..) | Unhealthy::Http1(_, NotHttp(_)))) => {
                 return Err(error.into());
             }
             Err(error @ Unhealthy::Http2(_)) if self.rules == Rules::Strict => {
@@ -282,7 +285,7 @@ pub(crate) async fn sample_page(client: Client<'_>, limit: Duration) -> Option<P
     match timeout(limit, page_result(client)).await {
         Ok(Ok(result)) => Some(result),
         Ok(Err(Unhealthy::Connect(..))) => None,
-        Ok(Err(Unhealthy::NotHttp(..))) => Some(PageResult::NotHttp),
+        Ok(Err(Unhealthy::Http1(_, NotHttp(_)))) => Some(PageResult::NotHttp),
         Ok(Err(_)) | Err(_) => Some(PageResult::Silent),
     }
 }

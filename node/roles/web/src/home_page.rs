@@ -157,8 +157,7 @@ impl Visitor<'_> {
         let body = page.response.split_once("\r\n\r\n").unwrap_or_default().1;
         let is_local = header(&page.response, "location").is_some_and(is_loopback_url);
         match page.status {
-            // The last chunk of a chunked body is "0".
-            200 if matches!(body.trim(), "" | "0") => return Err(HomePageError::Empty(page.path)),
+            200 if body.trim().is_empty() => return Err(HomePageError::Empty(page.path)),
             300..=399 if is_local => return Err(HomePageError::LocalRedirect(page.path)),
             200 => {}
             201..=399 | 401 => return Ok(()),

@@ -1,18 +1,18 @@
 //! Requests that `ctl trace` has made, as a visitor's browser would make them.
 
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use rung_api::Visit;
 use rung_host::Host;
+use rung_outbound::HttpConnection;
 use rung_proto::trace::TraceId;
 use rung_proto::{Code, Failure};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const MAX_HEAD: usize = 64 * 1024;
 
 /// Asks the load balancer at an address for a page, under a trace of its own.
 pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visit, Failure> {
@@ -25,31 +25,31 @@ pub async fn visit(host: &Host, to: &str, name: &str, path: &str) -> Result<Visi
         return Err(Failure::new(Code::Usage, "the URL has an invalid host name or path"));
     }
     let trace = TraceId::new(rand::random());
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {name}\r\nUser-Agent: ctl trace\r\nAccept: */*\r\n\
-         traceparent: {}\r\nConnection: close\r\n\r\n",
-        trace.to_header(rand::random())
-    );
+    let headers = [
+        ("Host", name.to_owned()),
+        ("User-Agent", "ctl trace".to_owned()),
+        ("traceparent", trace.to_header(rand::random())),
+    ];
     let began = Instant::now();
-    let asked = ask(
-        SocketAddr::new(address, rung_host::HTTP_PORT.address(&host.settings).port()),
-        &request,
-    );
-    let answer =
-        timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
-    let head = answer.map_err(|error| {
+    let request = async {
+        let port = rung_host::HTTP_PORT.address(&host.settings).port();
+        let stream = TcpStream::connect((address, port)).await?;
+        let (mut connection, response) =
+            HttpConnection::get(stream, path, headers).await.map_err(io::Error::other)?;
+        let (head, mut body) = response.into_parts();
+        // The trace covers the whole response.
+        while let Ok(Some(_)) = connection.read(&mut body).await {}
+        io::Result::Ok(head)
+    };
+    let head = timeout(PATIENCE, Box::pin(request)).await.unwrap_or_else(|it| Err(it.into()));
+    let head = head.map_err(|error| {
         Failure::new(Code::Unreachable, format!("the load balancer at {address} does not respond"))
             .because(error)
     })?;
     let took_us = began.elapsed().as_micros() as u64;
-    let head = String::from_utf8_lossy(&head);
-    let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).unwrap_or(0);
-    let location = lines.take_while(|line| !line.is_empty()).find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("location").then(|| value.trim().to_owned())
-    });
-    Ok(Visit { trace, status, took_us, location })
+    let location =
+        head.headers.get("location").map(|it| String::from_utf8_lossy(it.as_bytes()).into());
+    Ok(Visit { trace, status: head.status.as_u16(), took_us, location })
 }
 
 /// Where this node connects to reach a public address of the cluster.
@@ -59,20 +59,4 @@ fn route(host: &Host, public: IpAddr) -> Option<IpAddr> {
         let address = node.public_addresses().find(|it| it.advertised == public)?;
         Some(node.internal_route(address, node.id == host.id))
     })
-}
-
-/// Reads the whole response, and gives its beginning.
-async fn ask(address: SocketAddr, request: &str) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(request.as_bytes()).await?;
-    let (mut head, mut piece) = (Vec::new(), vec![0; MAX_HEAD]);
-    loop {
-        match stream.read(&mut piece).await? {
-            0 => return Ok(head),
-            read => {
-                let room = MAX_HEAD - head.len();
-                head.extend_from_slice(&piece[..read.min(room)]);
-            }
-        }
-    }
 }

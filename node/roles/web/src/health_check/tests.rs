@@ -61,6 +61,24 @@ async fn passes(check: &mut HealthCheck, keys: &str, responses: [&'static str; 2
 }
 
 #[tokio::test]
+async fn whatever_the_load_balancer_forwards_is_a_response() {
+    let many = format!("HTTP/1.1 200 OK\r\n{}\r\nab", "Set-Cookie: a=b\r\n".repeat(500)).leak();
+    for response in [
+        many,
+        "HTTP/1.0 200 OK\r\n\r\nab",
+        "HTTP/1.1 200\nContent-Length: 2\n\nab",
+        "HTTP/1.1 200 Très bien\r\nName: é\r\nEmpty:\r\n\r\nab",
+        "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\r\nab",
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n1;x\r\nb\r\n0\r\nA: b\r\n\r\n",
+        "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab",
+    ] {
+        let get = async |at, manifest: &Manifest| Client::new(at, manifest).get("/").await;
+        let found = with_server("", |_| response, get).await.unwrap();
+        assert!(found.status == 200 && found.text.ends_with("\r\n\r\nab"), "{response}");
+    }
+}
+
+#[tokio::test]
 async fn a_health_path_is_requested_with_the_scheme_of_visitors() {
     let (plain, redirect) = ("health = '/up'", "health = '/up'\nhttps = 'redirect'");
     for (rules, keys, responses, expected) in [

@@ -151,7 +151,7 @@ async fn an_instance_that_accepts_nothing_is_told_apart() {
     // It listens for two checks, then closes its listener and stays alive.
     let code = "import os,socket,time\n\
         s=socket.socket(); s.bind((os.environ['HOST'],int(os.environ['PORT']))); s.listen()\n\
-        c=s.accept()[0]; c.recv(4096); c.send(b'HTTP/1.1 200 OK'); c.close()\n\
+        c=s.accept()[0]; c.recv(4096); c.send(b'HTTP/1.1 200 OK\\r\\n\\r\\n'); c.close()\n\
         s.accept(); time.sleep(0.3)\n\
         s.close()\nopen('closed','w').close()\ntime.sleep(600)\n";
     let mut spec = bench.spec_of(1, "cd $TMPDIR && exec python3 -c \"$CODE\"", &[], "");
