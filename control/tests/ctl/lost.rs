@@ -117,7 +117,7 @@ async fn exit_6_and_unknown_when_the_answer_of_a_node_without_keys_is_lost() {
     let root = tempfile::tempdir().unwrap();
     let listener = UnixListener::bind(root.path().join("admin.sock")).unwrap();
     let server = tokio::spawn(async move {
-        respond(next_request(&listener).await.1, 404, &failure(Code::NotFound)).await;
+        respond(next_request(&listener).await.1, 200, "null").await;
         assert_eq!(next_request(&listener).await.0, "POST /api/v1/operations");
     });
     let ran = finish(start(Some(root.path()), &["node", "drain", "n2"])).await;
