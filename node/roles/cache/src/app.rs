@@ -1,6 +1,5 @@
 //! One app on this node: its key space, and which of its slots are here.
 
-pub mod arrivals;
 mod handover;
 mod shared;
 
@@ -15,7 +14,6 @@ use rung_resp::{Tell, now};
 use rung_scram::ScramVerifier;
 use tokio::sync::watch;
 
-use self::arrivals::Arrivals;
 use self::handover::Handover;
 pub use self::shared::{Limits, Shared};
 use crate::directory::{Directories, Directory, Scope};
@@ -62,8 +60,8 @@ impl App {
     pub fn new(name: &str, config: Config, tell: Tell, directory: Arc<Directory>) -> Self {
         let mut keys = rung_resp::State::new(name, Store::new(config, now()), tell);
         keys.partition = Some(directory.clone());
-        let (scope, epoch, handover, arrivals, may_block, acknowledged) = Default::default();
-        let state = Mutex::new(State { keys, scope, epoch, directory, handover, arrivals });
+        let (scope, epoch, handover, may_block, acknowledged) = Default::default();
+        let state = Mutex::new(State { keys, scope, epoch, directory, handover });
         Self { name: name.to_owned(), may_block, acknowledged, state }
     }
 
@@ -97,8 +95,6 @@ pub struct State {
     /// The owners of its slots. It changes under the lock, so no command sees two.
     pub directory: Arc<Directory>,
     pub handover: Handover,
-    /// Set while keys may come from other nodes. The key space's write hook shares it.
-    arrivals: Arc<Mutex<Option<Arrivals>>>,
 }
 
 impl State {
@@ -114,7 +110,6 @@ impl State {
         if is_new || (self.scope, self.epoch) != (record.scope, record.epoch) {
             (self.scope, self.epoch) = (record.scope, record.epoch);
             self.keys.store.clear_all();
-            self.forget_arrivals();
             self.keys.all_outdated();
             self.handover.reset();
             let directory = directories.of(&record.name, record.scope);

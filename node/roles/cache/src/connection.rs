@@ -230,21 +230,10 @@ impl Connection {
         Ok(Settled::Done)
     }
 
-    /// Waits until there is something for a blocked command. False when the client has gone,
-    /// or has to come again since another node has the keys.
-    async fn wait(&mut self, session: &mut Session, mut waiting: Waiting) -> io::Result<bool> {
+    /// Waits until there is something for a blocked command. False when the client has gone.
+    async fn wait(&mut self, session: &mut Session, waiting: Waiting) -> io::Result<bool> {
         let Some(app) = &session.app else { return Ok(false) };
-        let (keys, scope) = (std::mem::take(&mut waiting.keys), app.lock().scope);
-        let mut directories = self.shared.directories.subscribe();
-        let moved = async {
-            while directories.changed().await.is_ok() {
-                let now = Arc::clone(directories.borrow_and_update().of(&app.name, scope));
-                if now.version().is_none() && keys.iter().any(|key| !now.is_here(key)) {
-                    break;
-                }
-            }
-        };
         let give_up = |number| app.lock().keys.give_up(number);
-        self.client.wait(&mut session.local, waiting, give_up, moved).await
+        self.client.wait(&mut session.local, waiting, give_up).await
     }
 }

@@ -72,7 +72,7 @@ pub struct Directory {
     local: NodeId,
     /// The slots of this node.
     owned: Slots,
-    /// Set once every node of the cluster takes part in handovers.
+    /// `None` for a server without a cluster.
     version: Option<LiveVersion>,
 }
 
@@ -155,13 +155,7 @@ impl Directory {
 
     /// A number for the nodes that have keys, by which another one recognises them.
     pub fn number(&self) -> u64 {
-        number(self.members.iter())
-    }
-
-    /// The same for those that had them before this node came.
-    pub fn number_without_here(&self) -> u64 {
-        let here = self.here.map(|number| self.members[usize::from(number)]);
-        number(self.members.iter().filter(|member| Some(**member) != here))
+        self.members.iter().fold(0, |sum, member| weight(member.node, sum ^ member.epoch))
     }
 
     /// The nodes that have keys.
@@ -284,10 +278,6 @@ impl Directories {
     pub fn has(&self, member: Member) -> bool {
         [&self.near, &self.everywhere].iter().any(|it| it.members().contains(&member))
     }
-}
-
-fn number<'a>(members: impl Iterator<Item = &'a Member>) -> u64 {
-    members.fold(0, |sum, member| weight(member.node, sum ^ member.epoch))
 }
 
 /// How strongly a node claims a slot.

@@ -9,4 +9,4 @@ mod batch;
 pub mod export;
 pub mod import;
 mod messages;
-pub mod moving;
+mod words;

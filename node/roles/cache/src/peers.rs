@@ -14,13 +14,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 pub const CODE_REFUSED: u32 = 1;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a stream carries, other than commands. Used from format 8 on.
+/// What a stream carries, other than commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Purpose {
     Handover,
     Subscribers,
-    /// The multiplexed sessions of many clients, from format 14 on.
+    /// The multiplexed sessions of many clients.
     Sessions,
 }
 
@@ -61,8 +61,6 @@ pub trait Peers: Send + Sync {
     fn all(&self) -> Vec<Peer>;
     /// Whether the failure detector reports the node as down or stopped.
     fn is_down(&self, node: NodeId) -> bool;
-    /// The cluster format, which all nodes understand.
-    fn format(&self) -> u32;
 }
 
 /// Opens streams to the caches of other nodes.

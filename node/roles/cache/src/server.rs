@@ -5,17 +5,17 @@ mod operator;
 mod service;
 mod top;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rung_cache::Config;
 use rung_heap::StoreSize;
-use rung_net::{Counted, Listener, PoolConfig, Stream, WorkerPool};
+use rung_net::{Counted, Listener, PoolConfig, WorkerPool};
 use rung_resp::{FLUSH_CHANNEL, INVALIDATION_CHANNEL, Tell};
 use rung_scram::UserRecord;
 use rung_transport::{Mesh, MeshStream, StreamKind};
@@ -26,12 +26,10 @@ use self::service::{CacheService, Protocol};
 pub use self::top::{Top, TopKey};
 use crate::app::{App, AppFigures, AppRecord, Limits, Shared};
 use crate::directory::{Directories, Directory};
-use crate::handover::moving::{Mover, leave_to_others};
 use crate::handover::{export, import};
 use crate::mux::dial::Dialed;
 use crate::peers::{CODE_REFUSED, Header, Network, Peers, Purpose};
-use crate::socket::Socket;
-use crate::{connection, subscribers};
+use crate::subscribers;
 
 /// How often expired keys are cleared away, and how soon again when there are more.
 const TEND: Duration = Duration::from_millis(250);
@@ -121,7 +119,6 @@ impl Server {
             connections: Arc::default(),
             connections_refused: AtomicU64::new(0),
             last_client: AtomicU64::new(0),
-            hurries: AtomicBool::new(false),
         });
         pool.first().spawn(tend(Arc::clone(&shared)));
         let ports = [(redis, Protocol::Redis), (memcached, Protocol::Memcached)];
@@ -176,7 +173,6 @@ impl Server {
     }
 
     /// These nodes own the slots as of a control index. Keys are handed over in the background.
-    /// Every node must understand format 8.
     pub fn hand_over(&self, directories: &Directories, index: u64) {
         let before = self.directories();
         if before.everywhere.version().is_some() && before.has_same_members(directories) {
@@ -210,51 +206,6 @@ impl Server {
     /// Whether other nodes have streams for commands to this one.
     pub fn has_peer_sessions(&self) -> bool {
         self.shared.peer_sessions.load(Ordering::Relaxed) > 0
-    }
-
-    /// The same for a cluster below format 8, where writes can overtake moving keys. Returns when keys that others have are gone from
-    /// here, which may take a while: it must not be called again before. With `moves`, these
-    /// nodes get them.
-    pub fn set_directories(&self, now: &Directories, moves: bool) {
-        let apps = self.shared.apps.load_full();
-        self.shared.hurries.store(false, Ordering::Relaxed);
-        let before = self.directories();
-        let epoch = now.everywhere.epoch_here();
-        if epoch.is_some() && epoch != before.everywhere.epoch_here() {
-            // Others had the keys in between.
-            for app in apps.values() {
-                let mut state = app.lock();
-                state.keys.store.clear_all();
-                state.forget_arrivals();
-            }
-        }
-        for app in apps.values() {
-            let mut state = app.lock();
-            let scope = state.scope;
-            state.expect(before.of(&app.name, scope), now.of(&app.name, scope));
-            state.set_directory(now.of(&app.name, scope));
-        }
-        self.shared.directories.send_replace(now.clone());
-        // Whoever had a key until now does not hear of its changes any more.
-        apps.values().for_each(|app| app.lock().keys.all_outdated());
-        for (name, app) in &*apps {
-            let scope = app.lock().scope;
-            let directory = now.of(&app.name, scope);
-            let mover = moves.then(|| Mover {
-                shared: &self.shared,
-                runtime: self.pool.first(),
-                app: name,
-                from: before.of(&app.name, scope).number(),
-                directory: Arc::clone(directory),
-                links: BTreeMap::new(),
-            });
-            leave_to_others(app, directory, mover);
-        }
-    }
-
-    /// Keys that are on their way to others are given up, since something else has changed.
-    pub fn hurry(&self) {
-        self.shared.hurries.store(true, Ordering::Relaxed);
     }
 
     /// What each app has here, and what was done for it.
@@ -296,10 +247,7 @@ impl Server {
         };
         let shared = Arc::clone(&self.shared);
         match header.purpose {
-            None => {
-                let socket = Socket::Stream(Stream::Mesh(stream));
-                self.pool.spawn(connection::serve_peer(shared, header, socket));
-            }
+            None => stream.abort(CODE_REFUSED),
             Some(Purpose::Sessions) => {
                 let mut runtimes = self.pool.runtimes();
                 let fallback = runtimes.nth(rand::random_range(0..runtimes.len()));

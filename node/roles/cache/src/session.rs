@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use self::errands::Errands;
 use self::relay::Origin;
 pub use self::relay::{TRY_AGAIN, with_pinned_ids};
-use crate::app::{App, State, arrivals};
+use crate::app::{App, State};
 use crate::directory::{Directory, Member};
 use crate::peers::Header;
 
@@ -122,9 +122,6 @@ impl Session {
     }
 
     fn command(&mut self, args: Args, state: &mut State) -> Option<Step> {
-        if self.peer.is_some() && args.at(0) == arrivals::WORD {
-            return self.arrive(args, state);
-        }
         if self.peer.is_some() && args.at(0) == relay::VIEW {
             return self.announced(args);
         }

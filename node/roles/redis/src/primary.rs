@@ -194,8 +194,7 @@ impl Primary {
                         link.pinned.send_replace(fits.then_some((request, outcome)));
                     }
                     let give_up = |number| self.lock().give_up(number);
-                    is_open =
-                        client.wait(session, waiting, give_up, std::future::pending()).await?;
+                    is_open = client.wait(session, waiting, give_up).await?;
                 }
                 Step::Login(login) => {
                     let users = Arc::clone(&self.users.lock());

@@ -7,7 +7,6 @@ use rung_proto::Role;
 use tokio::time::{Instant, sleep};
 
 use crate::CacheRole;
-use crate::slots::HANDOVER_SINCE;
 
 /// How long the leader may take to place the role elsewhere. It never does without a quorum.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +20,7 @@ const POLL: Duration = Duration::from_millis(10);
 pub async fn run(role: &CacheRole) {
     let (host, started) = (&role.host, Instant::now());
     let Some(server) = role.port.server() else { return };
-    if host.control.state().format < HANDOVER_SINCE || server.figures().is_empty() {
+    if server.figures().is_empty() {
         return;
     }
     // The leader moves the role away from a node that reports this, and does not assign it there.

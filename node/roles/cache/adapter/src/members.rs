@@ -12,8 +12,6 @@ use rung_control_plane::state::Pin;
 use rung_control_plane::{State, View};
 use rung_proto::{Epoch, NodeId, Role};
 
-use crate::slots::HANDOVER_SINCE;
-
 /// The nodes with the role in a data center, or all of them if it has none.
 pub fn of_dc(dc: &str, state: &State) -> Vec<Member> {
     let is_near = |it: &Member| state.nodes.get(&it.node).is_some_and(|node| node.dc == dc);
@@ -37,7 +35,7 @@ fn waiting_successor(state: &State, members: &[Member]) -> Option<NodeId> {
     let is_pinned = |it: &&Member| state.pin(it.node, Role::Cache) == Some(Pin::Include);
     let wanted =
         members.iter().filter(is_pinned).count().max(state.role(Role::Cache).want as usize);
-    if state.format < HANDOVER_SINCE || members.len() <= wanted.max(1) {
+    if members.len() <= wanted.max(1) {
         return None;
     }
     let dc = |member: &Member| state.nodes.get(&member.node).map(|node| &node.dc);
@@ -170,7 +168,7 @@ mod tests {
     #[test]
     fn the_only_cache_moves_to_another_data_center_in_one_step() {
         let nodes = [node(1, "east"), node(2, "west")].into();
-        let mut state = State { nodes, format: HANDOVER_SINCE, ..State::default() };
+        let mut state = State { nodes, ..State::default() };
         let mut of_west = |want, owners: &[(u64, u64)]| -> Vec<u64> {
             let owners =
                 owners.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch))).collect();

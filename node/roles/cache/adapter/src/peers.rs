@@ -23,10 +23,6 @@ impl Peers for ClusterPeers {
         peers.collect()
     }
 
-    fn format(&self) -> u32 {
-        self.0.control.state().format
-    }
-
     fn is_down(&self, node: NodeId) -> bool {
         match self.0.membership.view().state(node) {
             Some(state) => !state.is_active(),

@@ -12,29 +12,20 @@ use rung_cache_server::Server;
 use rung_control_plane::State;
 use rung_proto::Role;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use tokio::task::{AbortHandle, JoinError};
 
 use crate::{CacheRole, apps, members};
 
-/// The first format in which nodes send keys to their new owner.
-const MOVES_SINCE: u32 = 6;
-/// The first format in which a new owner fetches keys before it serves them.
-pub const HANDOVER_SINCE: u32 = 8;
 const HANDOVER_POLL: Duration = Duration::from_millis(50);
 
 enum SlotsMessage {
     StateChanged,
     PollHandover,
-    /// A move below [`HANDOVER_SINCE`] has ended.
-    Moved(Result<(), JoinError>),
 }
 
 struct SlotOwner {
     role: Arc<CacheRole>,
     server: Arc<Server>,
     poll: Timer,
-    /// The running move below [`HANDOVER_SINCE`]. Two moves must never overlap.
-    moving: Option<AbortHandle>,
 }
 
 pub fn spec(role: Arc<CacheRole>, server: Arc<Server>) -> ChildSpec {
@@ -42,55 +33,28 @@ pub fn spec(role: Arc<CacheRole>, server: Arc<Server>) -> ChildSpec {
         cx.watch(role.host.control.watch_state(), || SlotsMessage::StateChanged);
         cx.notify(SlotsMessage::StateChanged);
         let poll = cx.timer(|| SlotsMessage::PollHandover);
-        SlotOwner { role: Arc::clone(&role), server: Arc::clone(&server), poll, moving: None }
+        SlotOwner { role: Arc::clone(&role), server: Arc::clone(&server), poll }
     })
 }
 
 impl Actor for SlotOwner {
     type Message = SlotsMessage;
 
-    async fn handle(&mut self, message: SlotsMessage, cx: &Context<SlotsMessage>) -> TaskResult {
+    async fn handle(&mut self, message: SlotsMessage, _: &Context<SlotsMessage>) -> TaskResult {
         match message {
-            SlotsMessage::StateChanged => self.reconcile(cx),
+            SlotsMessage::StateChanged => self.reconcile(),
             SlotsMessage::PollHandover => self.report_serving(),
-            SlotsMessage::Moved(result) => {
-                self.moving = None;
-                result?;
-                self.reconcile(cx);
-            }
         }
         Ok(())
-    }
-
-    async fn stopping(&mut self, _: &Context<SlotsMessage>) {
-        while self.moving.as_ref().is_some_and(|moving| !moving.is_finished()) {
-            self.server.hurry();
-            tokio::time::sleep(HANDOVER_POLL).await;
-        }
     }
 }
 
 impl SlotOwner {
-    fn reconcile(&mut self, cx: &Context<SlotsMessage>) {
+    fn reconcile(&self) {
         let (host, state) = (&self.role.host, self.role.host.control.state());
         let directories = members::directories(host.id, host.dc(), &state);
-        if self.moving.is_some() {
-            if self.server.directories() != directories {
-                self.server.hurry();
-            }
-        } else if state.format >= HANDOVER_SINCE {
-            self.server.hand_over(&directories, state.index);
-            self.serve(&state);
-        } else if self.server.directories() == directories {
-            self.serve(&state);
-        } else {
-            let (server, moves) = (Arc::clone(&self.server), state.format >= MOVES_SINCE);
-            let work = tokio::task::spawn_blocking(move || {
-                server.set_directories(&directories, moves);
-            });
-            self.poll.cancel();
-            self.moving = Some(cx.pipe(async move { SlotsMessage::Moved(work.await) }));
-        }
+        self.server.hand_over(&directories, state.index);
+        self.serve(&state);
     }
 
     /// Lets clients and peers in, now that the server knows its slots.

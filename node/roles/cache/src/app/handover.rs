@@ -86,16 +86,6 @@ impl State {
         let before = self.set_directory(directory);
         let index = directory.version().map_or(0, |version| version.index);
         let is_continuous = before.epoch_here() == directory.epoch_here();
-        if before.version().is_some() {
-            self.forget_arrivals();
-        } else if is_continuous || directory.here().is_none() {
-            // The cluster has just been upgraded, and the slots are where they were.
-            self.handover.ready = before.slots_here().clone();
-            self.handover.present = before.slots_here().clone();
-            self.handover.valid_since = index;
-        } else {
-            self.keys.store.clear_all();
-        }
         let (handover, owned) = (&mut self.handover, directory.slots_here());
         handover.ready =
             if is_continuous { handover.ready.intersection(owned) } else { Slots::default() };

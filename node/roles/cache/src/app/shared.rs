@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -59,8 +59,6 @@ pub struct Shared {
     /// Streams on which other nodes pull keys. The last batch has arrived when one closes.
     pub export_streams: Arc<AtomicUsize>,
     pub last_client: AtomicU64,
-    /// Keys that others have are not given to them any more.
-    pub hurries: AtomicBool,
 }
 
 impl Shared {

@@ -6,14 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use rung_net::Stream;
 use rung_resp::{Transport, frames};
-use rung_transport::Traffic;
 use tokio::time::timeout;
 
 use crate::app::Shared;
 use crate::directory::Member;
-use crate::mux::dial;
 use crate::peers::Header;
 use crate::session::Session;
 use crate::session::errands::{Errands, Part};
@@ -55,7 +52,7 @@ impl Links {
     /// Opens a stream to a node that answers. One that has died a moment ago is sent nothing of
     /// which nobody would know whether it was done.
     pub async fn open(&mut self, session: &Session, member: Member) -> io::Result<()> {
-        let (Some(peers), Some(app)) = (&self.shared.network.peers, &session.app) else {
+        let (Some(_), Some(app)) = (&self.shared.network.peers, &session.app) else {
             return Err(gone("cannot be reached without a mesh"));
         };
         let protocol = session.local.reply.protocol;
@@ -63,18 +60,11 @@ impl Links {
         let header = Header { app, epoch: member.epoch, protocol, purpose: None, client };
         let mut input = BytesMut::new();
         let answers = async {
-            let mut stream = if peers.format() >= dial::SINCE_FORMAT {
-                Socket::Channel(self.shared.dialed.open(
-                    &self.shared.network,
-                    member.node,
-                    &header,
-                )?)
-            } else {
-                let traffic = Traffic::sessions(&header.app);
-                let stream =
-                    self.shared.network.open_with(traffic, member.node, &header, OPEN).await?;
-                Socket::Stream(Stream::Mesh(stream))
-            };
+            let mut stream = Socket::Channel(self.shared.dialed.open(
+                &self.shared.network,
+                member.node,
+                &header,
+            )?);
             stream.write_all(PING, None).await?;
             while frames::end(&input, 0).is_none() {
                 if stream.receive(&mut input).await? == 0 {

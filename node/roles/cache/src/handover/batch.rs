@@ -4,10 +4,10 @@
 use rung_cache::{Expiry, Key, Object};
 use rung_resp::{Args, Span};
 
-use crate::app::arrivals::{self, Moved};
+use super::words::{self, Moved};
 
 pub fn push(batch: &mut Vec<u8>, key: Key, object: &Object, expiry: Expiry) {
-    let words = arrivals::say(0, key, object, expiry);
+    let words = words::say(key, object, expiry);
     batch.extend_from_slice(&(words.args().len() as u32).to_be_bytes());
     for word in words.args().from(0) {
         batch.extend_from_slice(&(word.len() as u32).to_be_bytes());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rung_cache::{Key, Kind};
+use rung_cache::Key;
 use rung_resp::{DATABASES, OwnKey, slot};
 use rung_transport::MeshStream;
 use tokio::time::timeout;
@@ -69,14 +69,10 @@ impl State {
         let (scanned, mut cursor) = self.keys.store.scan(pull.cursor, BATCH_KEYS);
         let scanned = scanned.filter(|key| slots.contains(slot(key.name)));
         let scanned: Vec<OwnKey> = scanned.map(|key| (key.database, key.name.into())).collect();
-        let (mut batch, mut lost_streams) = (Vec::new(), 0);
+        let mut batch = Vec::new();
         let mut take = |key: Key| {
-            match self.keys.store.take(key).filter(|_| !pull.discard) {
-                Some((object, _)) if object.kind() == Kind::Stream && !pull.reads_streams => {
-                    lost_streams += 1;
-                }
-                Some((object, expiry)) => batch::push(&mut batch, key, &object, expiry),
-                None => {}
+            if let Some((object, expiry)) = self.keys.store.take(key).filter(|_| !pull.discard) {
+                batch::push(&mut batch, key, &object, expiry);
             }
             batch.len()
         };
@@ -85,13 +81,6 @@ impl State {
         }
         if scanned.iter().any(|(database, name)| take(Key::new(*database, name)) > BATCH_BYTES) {
             cursor = Some(pull.cursor);
-        }
-        if lost_streams > 0 {
-            tracing::warn!(
-                role = "cache",
-                lost_streams,
-                "a node of an older version took over slots with streams"
-            );
         }
         self.keys.tell_of_changes();
         let mut scripts = Vec::new();
@@ -102,35 +91,5 @@ impl State {
         }
         self.handover.note_exports(&self.directory);
         Keys { batch: batch.into(), cursor, scripts }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rung_cache::stream::Stream;
-    use rung_cache::{Collection, Config, Expiry, Policy};
-
-    use super::*;
-    use crate::app::App;
-    use crate::directory::Directory;
-
-    #[test]
-    fn a_node_without_streams_gets_only_the_other_keys() {
-        for (reads_streams, expected) in [(false, 1), (true, 2)] {
-            let config = Config { limit: 1 << 20, policy: Policy::Default, seed: 1 };
-            let app = App::new("app", config, Arc::new(|_, _, _| ()), Arc::new(Directory::alone()));
-            let mut state = app.lock();
-            state.keys.store.put_object(
-                Key::new(0, b"a"),
-                Stream::default().into_object(),
-                Expiry::Never,
-            );
-            state.keys.store.set(Key::new(0, b"b"), b"value", Expiry::Never);
-            let pull = Pull { names: Vec::new(), cursor: 0, discard: false, reads_streams };
-            let keys = state.take_keys(&pull, Directory::alone().slots_here());
-            let mut received = 0;
-            assert!(batch::read(&keys.batch, |_| received += 1).is_some());
-            assert!(received == expected && state.keys.store.is_empty());
-        }
     }
 }

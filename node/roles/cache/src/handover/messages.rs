@@ -26,7 +26,7 @@ pub struct Pull {
     pub cursor: u32,
     /// The keys are stale or of another data center: delete them instead.
     pub discard: bool,
-    /// False for a sender of a version without streams, which are then deleted instead.
+    /// Always true. Without it, the previous release deletes streams instead of sending them.
     #[serde(default)]
     pub reads_streams: bool,
 }

@@ -13,9 +13,6 @@ use rung_proto::{NodeId, encoding};
 use super::{Channel, Driver, Link};
 use crate::peers::{Header, Network, Purpose};
 
-/// The first cluster format in which nodes accept links.
-pub const SINCE_FORMAT: u32 = 14;
-
 type Key = (ThreadId, String, NodeId);
 
 /// The links that take new channels.

@@ -25,16 +25,6 @@ impl Session {
             || !table::key_places(spec, args).iter().all(is_here)
     }
 
-    /// A key comes from the node that had it before.
-    pub(super) fn arrive(&mut self, args: Args, state: &mut State) -> Option<Step> {
-        let is_here = args.get(3).is_some_and(|key| self.directory.is_here(key));
-        if self.directory.epoch_here() != self.peer.map(|origin| origin.epoch) || !is_here {
-            return Some(self.postpone(Delay::Unsettled));
-        }
-        self.local.reply.flag(state.take_over(args));
-        None
-    }
-
     pub(super) fn member(&self, number: u16) -> Member {
         self.directory.members()[usize::from(number)]
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::churn::Churn;
-use crate::nodes::{Format, Nodes, members};
+use crate::nodes::{Nodes, members};
 use crate::support::{Client, Reply, eventually, scale};
 
 const KEYS: usize = 12;
@@ -48,7 +48,7 @@ fn under_churn(nodes: &Nodes, workers: Vec<Box<dyn FnMut(i64) + Send + '_>>) {
 
 #[test]
 fn no_write_is_lost_and_no_lock_is_granted_twice_while_slots_move() {
-    let nodes = Nodes::start(Format::Current);
+    let nodes = Nodes::start();
     let [mut plain, mut scripted, mut watching, mut jobs] = [0; 4].map(|node| nodes.client(node));
     let mut memcached = Client::stranger(nodes.server(0).memcached_address());
     memcached.raw(b"set login 0 0 13\r\nphotos secret\r\n");
@@ -213,7 +213,7 @@ fn commands_go_on_when_the_previous_owner_dies_during_a_move() {
 
 #[test]
 fn a_data_center_inherits_the_keys_of_another_but_never_merges_them() {
-    let nodes = Nodes::with(Format::Current, &members([(1, 1)]), ["east", "west", "west"]);
+    let nodes = Nodes::with(&members([(1, 1)]), ["east", "west", "west"]);
     let (mut east, mut west) = (nodes.client(0), nodes.client(2));
     fill(&mut east, "x");
     nodes.tell(&members([(2, 2), (3, 2)]));
@@ -224,17 +224,4 @@ fn a_data_center_inherits_the_keys_of_another_but_never_merges_them() {
     nodes.tell(&members([(2, 2)]));
     nodes.await_handover();
     assert_eq!(west.ask("DBSIZE"), Reply::Int(300));
-}
-
-#[test]
-fn keys_stay_when_the_cluster_reaches_the_format_with_handovers() {
-    let nodes = Nodes::start(Format::Legacy);
-    let mut client = nodes.client(0);
-    fill(&mut client, "x");
-    for node in [1, 2, 0] {
-        let server = nodes.server(node);
-        server.hand_over(&server.directories(), 9);
-        assert_eq!(client.ask("MGET key-1 key-2 key-3 key-4"), Reply::texts(&["x"; 4]));
-    }
-    assert_eq!(client.ask("DBSIZE"), Reply::Int(300));
 }

@@ -1,27 +1,25 @@
 //! Clients that share a link to the node that owns their keys.
 
-use crate::nodes::{Format, Nodes, members};
+use crate::nodes::{Nodes, members};
 use crate::support::{Client, Reply, await_blocked, eventually};
 
 #[test]
-fn clients_share_one_stream_per_thread_once_all_nodes_are_upgraded() {
+fn clients_share_one_stream_per_thread() {
     const CLIENTS: usize = 12;
-    for format in [Format::StreamPerClient, Format::Current] {
-        let nodes = Nodes::with(format, &members([(2, 1)]), ["dc"; 3]);
-        let before = nodes.accepted_streams(1);
-        let mut clients: Vec<Client> = (0..CLIENTS).map(|_| nodes.client(0)).collect();
-        for (database, client) in clients.iter_mut().enumerate() {
-            client.ask(&format!("SELECT {database}"));
-            client.raw("INCR counter\r\n".repeat(100).as_bytes());
-        }
-        for client in &mut clients {
-            (1..=100).for_each(|count| assert_eq!(client.hear(), Reply::Int(count)));
-        }
-        let streams = nodes.accepted_streams(1) - before;
-        assert_eq!(streams < CLIENTS, format == Format::Current, "{streams} streams");
-        drop(clients);
-        eventually("the sessions close", || !nodes.server(1).has_peer_sessions());
+    let nodes = Nodes::with(&members([(2, 1)]), ["dc"; 3]);
+    let before = nodes.accepted_streams(1);
+    let mut clients: Vec<Client> = (0..CLIENTS).map(|_| nodes.client(0)).collect();
+    for (database, client) in clients.iter_mut().enumerate() {
+        client.ask(&format!("SELECT {database}"));
+        client.raw("INCR counter\r\n".repeat(100).as_bytes());
     }
+    for client in &mut clients {
+        (1..=100).for_each(|count| assert_eq!(client.hear(), Reply::Int(count)));
+    }
+    let streams = nodes.accepted_streams(1) - before;
+    assert!(streams < CLIENTS, "{streams} streams");
+    drop(clients);
+    eventually("the sessions close", || !nodes.server(1).has_peer_sessions());
 }
 
 #[test]

@@ -19,19 +19,8 @@ fn get(slot: &Mutex<Option<Arc<Server>>>) -> Option<Arc<Server>> {
     slot.lock().unwrap().clone()
 }
 
-/// How keys move.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Format {
-    /// As in a cluster that still has nodes of format 7.
-    Legacy,
-    /// Format 13, without shared links.
-    StreamPerClient,
-    Current,
-}
-
 /// Methods that take a `node` count from 0; node IDs count from 1.
 pub struct Nodes {
-    format: Format,
     servers: Vec<Slot>,
     meshes: Vec<Mesh>,
     accepted: [Arc<AtomicUsize>; 3],
@@ -47,7 +36,7 @@ struct Cluster {
     dcs: [&'static str; 4],
 }
 
-struct TestPeers(u64, Arc<Mutex<Cluster>>, Format);
+struct TestPeers(u64, Arc<Mutex<Cluster>>);
 
 impl Peers for TestPeers {
     fn all(&self) -> Vec<Peer> {
@@ -58,14 +47,6 @@ impl Peers for TestPeers {
             Peer { node: NodeId(id), shares_keys: remote_dc.is_none(), remote_dc }
         });
         peers.collect()
-    }
-
-    fn format(&self) -> u32 {
-        match self.2 {
-            Format::Legacy => 7,
-            Format::StreamPerClient => 13,
-            Format::Current => 14,
-        }
     }
 
     fn is_down(&self, node: NodeId) -> bool {
@@ -121,16 +102,16 @@ pub struct Change {
 
 impl Nodes {
     /// Three nodes, of which all have keys.
-    pub fn start(format: Format) -> Self {
-        Self::with(format, &members([(1, 1), (2, 1), (3, 1)]), ["dc"; 3])
+    pub fn start() -> Self {
+        Self::with(&members([(1, 1), (2, 1), (3, 1)]), ["dc"; 3])
     }
 
     /// Three nodes, of which only one has keys.
     pub fn with_owner(id: u64) -> Self {
-        Self::with(Format::Current, &members([(id, 1)]), ["dc"; 3])
+        Self::with(&members([(id, 1)]), ["dc"; 3])
     }
 
-    pub fn with(format: Format, members: &[Member], dcs: [&'static str; 3]) -> Self {
+    pub fn with(members: &[Member], dcs: [&'static str; 3]) -> Self {
         let runtime = Runtime::new().unwrap();
         let _here = runtime.enter();
         let ca = CertificateAuthority::create(ClusterId(5)).unwrap();
@@ -150,8 +131,7 @@ impl Nodes {
         }
         let cluster = Cluster { down: [1, 2, 3, 4].into(), dcs: [dcs[0], dcs[1], dcs[2], dcs[0]] };
         let (cluster, index) = (Arc::new(Mutex::new(cluster)), AtomicU64::new(0));
-        let nodes =
-            Self { format, servers, meshes, accepted, cluster, index, _dead: dead, runtime };
+        let nodes = Self { servers, meshes, accepted, cluster, index, _dead: dead, runtime };
         let change = nodes.change(members);
         (0..3).for_each(|node| nodes.start_node(node, &change));
         nodes.await_handover();
@@ -160,7 +140,7 @@ impl Nodes {
 
     /// Starts a node's server without keys.
     pub fn start_node(&self, node: usize, change: &Change) {
-        let peers = Arc::new(TestPeers(node as u64 + 1, Arc::clone(&self.cluster), self.format));
+        let peers = Arc::new(TestPeers(node as u64 + 1, Arc::clone(&self.cluster)));
         let tell = teller(&self.servers, &self.servers[node]);
         let server = server_without_apps(Some(self.meshes[node].clone()), Some(peers), tell);
         self.apply_to(&server, node, change);
@@ -207,12 +187,7 @@ impl Nodes {
         if !near.is_empty() && near != change.members {
             directories.near = Arc::new(Directory::new(id, near));
         }
-        match self.format {
-            Format::Legacy => server.set_directories(&directories, true),
-            Format::StreamPerClient | Format::Current => {
-                server.hand_over(&directories, change.index)
-            }
-        }
+        server.hand_over(&directories, change.index);
     }
 
     pub fn tell(&self, members: &[Member]) {

@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use crate::churn::Churn;
-use crate::nodes::{Format, Nodes};
+use crate::nodes::Nodes;
 use crate::support::{Client, Random, Redis, Reply, scale, server};
 use crate::templates::{DERIVED, ON_ONE_NODE, STREAMS, TEMPLATES};
 
@@ -386,7 +386,7 @@ fn replies_are_those_of_redis_through_a_node_without_keys() {
 
 #[test]
 fn replies_are_those_of_redis_while_slots_move_and_nodes_restart() {
-    let nodes = Nodes::start(Format::Current);
+    let nodes = Nodes::start();
     let mut churn = Churn::new(&nodes, 4);
     let (request, requests) = mpsc::sync_channel(0);
     std::thread::scope(|scope| {

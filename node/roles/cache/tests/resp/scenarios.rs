@@ -8,7 +8,7 @@
 
 use std::mem::discriminant;
 
-use crate::nodes::{Format, Nodes};
+use crate::nodes::Nodes;
 use crate::oracle::plain;
 use crate::support::{Client, Redis, Reply, await_blocked, server};
 
@@ -388,7 +388,7 @@ macro_rules! scenarios {
         fn $name() {
             on_one_node($scenario);
             on_three_nodes($scenario, &Nodes::with_owner(2));
-            on_three_nodes($scenario, &Nodes::start(Format::Current));
+            on_three_nodes($scenario, &Nodes::start());
         }
     )*};
 }

@@ -1,29 +1,25 @@
 //! What scripts may touch.
 
-use crate::nodes::{Format, Nodes};
+use crate::nodes::Nodes;
 use crate::support::{Client, Reply, server};
 
 #[test]
 fn an_undeclared_key_is_right_or_refused() {
-    for format in [Format::Legacy, Format::Current] {
-        let nodes = Nodes::start(format);
-        let (mut client, mut refused) = (nodes.client(0), 0);
-        for number in 0..30 {
-            let write = "return redis.call('SET', ARGV[1], 'x')";
-            let reply = client.eval("EVAL", write, &format!("1 declared key-{number}"));
-            let is_refused = reply.is_error("non local key");
-            let expected = if is_refused { Reply::Null } else { Reply::text("x") };
-            assert_eq!(client.ask(&format!("GET key-{number}")), expected, "{reply:?}");
-            refused += usize::from(is_refused);
-            // A common hash tag is always enough.
-            let tagged = format!("1 {{{number}}} {{{number}}}:key");
-            assert_eq!(client.eval("EVAL", write, &tagged), Reply::text("OK"));
-        }
-        assert!((1..30).contains(&refused), "{refused}");
-        assert!(
-            client.eval("EVAL", "return redis.call('KEYS', '*')", "0").is_error("whole keyspace")
-        );
+    let nodes = Nodes::start();
+    let (mut client, mut refused) = (nodes.client(0), 0);
+    for number in 0..30 {
+        let write = "return redis.call('SET', ARGV[1], 'x')";
+        let reply = client.eval("EVAL", write, &format!("1 declared key-{number}"));
+        let is_refused = reply.is_error("non local key");
+        let expected = if is_refused { Reply::Null } else { Reply::text("x") };
+        assert_eq!(client.ask(&format!("GET key-{number}")), expected, "{reply:?}");
+        refused += usize::from(is_refused);
+        // A common hash tag is always enough.
+        let tagged = format!("1 {{{number}}} {{{number}}}:key");
+        assert_eq!(client.eval("EVAL", write, &tagged), Reply::text("OK"));
     }
+    assert!((1..30).contains(&refused), "{refused}");
+    assert!(client.eval("EVAL", "return redis.call('KEYS', '*')", "0").is_error("whole keyspace"));
 }
 
 #[test]

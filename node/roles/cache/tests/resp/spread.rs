@@ -4,36 +4,8 @@ use std::time::Duration;
 
 use rung_cache_server::TopKey;
 
-use crate::nodes::{Format, Nodes, members};
+use crate::nodes::{Nodes, members};
 use crate::support::{Client, Reply};
-
-/// Runs each test in a cluster that is being upgraded, and in one that has been.
-macro_rules! in_both_formats {
-    ($($test:ident),* $(,)?) => {$(
-        mod $test {
-            #[test]
-            fn legacy() {
-                super::$test(super::Format::Legacy);
-            }
-
-            #[test]
-            fn current() {
-                super::$test(super::Format::Current);
-            }
-        }
-    )*};
-}
-
-in_both_formats!(
-    whatever_node_is_asked_finds_every_key,
-    replies_come_in_the_order_of_the_commands_wherever_their_keys_are,
-    transactions_and_waiting_work_across_nodes,
-    copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it,
-    the_keys_that_stand_out_are_found_on_all_nodes,
-    data_centers_share_the_keys_of_apps_that_want_it,
-    a_node_that_dies_takes_its_keys_along_and_comes_back_without_them,
-    keys_move_to_a_node_that_comes_and_from_one_that_goes,
-);
 
 /// Keys of which every node has some.
 fn keys() -> impl Iterator<Item = String> {
@@ -46,8 +18,9 @@ fn fill(client: &mut Client) {
     }
 }
 
-fn whatever_node_is_asked_finds_every_key(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn whatever_node_is_asked_finds_every_key() {
+    let nodes = Nodes::start();
     fill(&mut nodes.client(0));
     for node in 0..3 {
         let mut client = nodes.client(node);
@@ -89,8 +62,9 @@ fn whatever_node_is_asked_finds_every_key(format: Format) {
     assert_eq!(nodes.client(2).ask("DBSIZE"), Reply::Int(0));
 }
 
-fn replies_come_in_the_order_of_the_commands_wherever_their_keys_are(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn replies_come_in_the_order_of_the_commands_wherever_their_keys_are() {
+    let nodes = Nodes::start();
     let mut client = nodes.client(0);
     fill(&mut client);
     client.ask("SELECT 3");
@@ -110,8 +84,9 @@ fn replies_come_in_the_order_of_the_commands_wherever_their_keys_are(format: For
     assert_eq!(client.hear(), Reply::text("other"));
 }
 
-fn transactions_and_waiting_work_across_nodes(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn transactions_and_waiting_work_across_nodes() {
+    let nodes = Nodes::start();
     let (mut client, mut other) = (nodes.client(0), nodes.client(1));
     for line in ["MULTI", "SET a 1", "SET b 2", "SET c 3", "INCR c", "GET a"] {
         client.ask(line);
@@ -148,8 +123,9 @@ fn transactions_and_waiting_work_across_nodes(format: Format) {
     }
 }
 
-fn copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn copies_are_known_to_be_old_wherever_the_key_is_and_whoever_changes_it() {
+    let nodes = Nodes::start();
     let (mut keeper, mut other) = (nodes.client(0), nodes.client(1));
     keeper.ask("HELLO 3");
     assert_eq!(keeper.ask("CLIENT TRACKING ON"), Reply::text("OK"));
@@ -178,8 +154,9 @@ fn client_side_caches_are_invalidated_when_the_server_of_their_keys_stops() {
     assert_eq!(client.hear(), Reply::Push(vec![Reply::text("invalidate"), Reply::Null]));
 }
 
-fn the_keys_that_stand_out_are_found_on_all_nodes(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn the_keys_that_stand_out_are_found_on_all_nodes() {
+    let nodes = Nodes::start();
     let mut client = nodes.client(1);
     fill(&mut client);
     client.ask("SELECT 2");
@@ -203,8 +180,9 @@ fn the_keys_that_stand_out_are_found_on_all_nodes(format: Format) {
     assert!(top.largest[0].bytes > 5_000 && top.largest[1].bytes < 200);
 }
 
-fn data_centers_share_the_keys_of_apps_that_want_it(format: Format) {
-    let nodes = Nodes::with(format, &members([(1, 1), (2, 1), (3, 1)]), ["east", "west", "north"]);
+#[test]
+fn data_centers_share_the_keys_of_apps_that_want_it() {
+    let nodes = Nodes::with(&members([(1, 1), (2, 1), (3, 1)]), ["east", "west", "north"]);
     let client = |node: usize, user: &str| {
         let mut client = Client::stranger(nodes.server(node).address());
         assert_eq!(client.ask(&format!("AUTH {user}")), Reply::text("OK"));
@@ -219,8 +197,9 @@ fn data_centers_share_the_keys_of_apps_that_want_it(format: Format) {
     }
 }
 
-fn a_node_that_dies_takes_its_keys_along_and_comes_back_without_them(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn a_node_that_dies_takes_its_keys_along_and_comes_back_without_them() {
+    let nodes = Nodes::start();
     let mut client = nodes.client(0);
     fill(&mut client);
     nodes.tell_but(Some(2), &members([(1, 1), (3, 1)]));
@@ -238,7 +217,7 @@ fn a_node_that_dies_takes_its_keys_along_and_comes_back_without_them(format: For
 
 #[test]
 fn who_asks_for_keys_of_a_node_that_has_just_died_is_answered_when_others_have_them() {
-    let nodes = Nodes::start(Format::Legacy);
+    let nodes = Nodes::start();
     nodes.tell(&members([(1, 1), (2, 1), (4, 1)]));
     let mut client = nodes.client(0);
     keys().for_each(|key| client.say(&format!("SET {key} 1")));
@@ -249,8 +228,9 @@ fn who_asks_for_keys_of_a_node_that_has_just_died_is_answered_when_others_have_t
     assert_eq!(nodes.client(2).ask("DBSIZE"), Reply::Int(300));
 }
 
-fn keys_move_to_a_node_that_comes_and_from_one_that_goes(format: Format) {
-    let nodes = Nodes::start(format);
+#[test]
+fn keys_move_to_a_node_that_comes_and_from_one_that_goes() {
+    let nodes = Nodes::start();
     nodes.tell(&members([(1, 1)]));
     let mut client = nodes.client(0);
     fill(&mut client);
@@ -280,39 +260,4 @@ fn keys_move_to_a_node_that_comes_and_from_one_that_goes(format: Format) {
     }
     let Reply::Int(left) = nodes.client(0).ask("TTL key-7") else { panic!() };
     assert!((900..=1000).contains(&left), "{left}");
-}
-
-#[test]
-fn what_was_written_after_a_move_began_is_newer_than_what_comes() {
-    let nodes = Nodes::start(Format::Legacy);
-    nodes.tell(&members([(1, 1), (2, 1)]));
-    fill(&mut nodes.client(0));
-    // The second one believes for longer than the others that it has keys.
-    nodes.tell_but(Some(2), &members([(1, 1), (3, 1)]));
-    let mut client = nodes.client(0);
-    for key in keys() {
-        let number: usize = key[4..].parse().unwrap();
-        match number % 3 {
-            0 => client.ask(&format!("SET {key} new")),
-            1 => client.ask(&format!("DEL {key}")),
-            _ => Reply::Null,
-        };
-    }
-    nodes.tell(&members([(1, 1), (3, 1)]));
-    for key in keys() {
-        let number: usize = key[4..].parse().unwrap();
-        let expected = match number % 3 {
-            0 => Reply::text("new"),
-            1 => Reply::Null,
-            _ => Reply::text(&format!("of-{key}")),
-        };
-        assert_eq!(client.ask(&format!("GET {key}")), expected, "{key}");
-    }
-    // It comes too late with what others have changed twice since.
-    nodes.tell(&members([(1, 1), (2, 5), (3, 1)]));
-    fill(&mut client);
-    nodes.tell_but(Some(2), &members([(1, 1), (3, 1)]));
-    assert_eq!(client.ask("FLUSHALL"), Reply::text("OK"));
-    nodes.tell(&members([(1, 1), (3, 1)]));
-    assert_eq!(client.ask("DBSIZE"), Reply::Int(0));
 }

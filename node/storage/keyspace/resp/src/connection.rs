@@ -130,37 +130,34 @@ impl<T: Transport> Connection<T> {
     }
 
     /// Waits for the reply to a blocked command. `give_up` calls
-    /// [`State::give_up`](crate::State::give_up). The connection closes if `abort` completes first.
+    /// [`State::give_up`](crate::State::give_up).
     pub async fn wait(
         &mut self,
         session: &mut Session,
         waiting: Waiting,
         give_up: impl Fn(u64) -> bool,
-        abort: impl Future<Output = ()>,
     ) -> io::Result<bool> {
         self.send_replies(session, Some(self.input.offset(true))).await?;
-        let Waiting { number, mut answer, patience, is_muted, pinned, .. } = waiting;
+        let Waiting { number, mut answer, patience, is_muted, pinned } = waiting;
         let patience = patience.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
         let outcome = async {
-            let has_timed_out = tokio::select! {
-                biased;
-                reply = &mut answer => return Ok(reply),
-                () = tokio::time::sleep(patience) => true,
-                () = abort => false,
-            };
-            if give_up(number) { Err(has_timed_out) } else { Ok(answer.await) }
+            match tokio::time::timeout(patience, &mut answer).await {
+                Ok(reply) => Some(reply),
+                Err(_) if give_up(number) => None,
+                Err(_) => Some(answer.await),
+            }
         };
         match self.while_open(outcome).await {
-            Some(Ok(Ok(reply))) => session.reply.out.extend_from_slice(&reply),
+            Some(Some(Ok(reply))) => session.reply.out.extend_from_slice(&reply),
             // A command that was interrupted gets no reply, and runs again.
-            Some(Ok(Err(_))) => {
+            Some(Some(Err(_))) => {
                 if let Some(pinned) = pinned {
                     self.input.replace_last(pinned.args());
                 }
                 self.input.rewind();
             }
-            Some(Err(true)) => session.reply.null_array(),
-            Some(Err(false)) | None => {
+            Some(None) => session.reply.null_array(),
+            None => {
                 give_up(number);
                 return Ok(false);
             }

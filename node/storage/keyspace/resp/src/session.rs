@@ -179,9 +179,7 @@ impl Session {
             receipt: self.future_receipt(),
         });
         let patience = (timeout > 0).then(|| Duration::from_millis(timeout));
-        let places = table::key_places(spec, args).into_iter();
-        let keys = places.map(|place| args.at(place).into()).collect();
-        Step::Wait(Waiting { number, answer, patience, keys, is_muted: false, pinned })
+        Step::Wait(Waiting { number, answer, patience, is_muted: false, pinned })
     }
 
     /// Before a client has said who it is, it can do nothing else.

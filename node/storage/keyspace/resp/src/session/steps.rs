@@ -140,7 +140,6 @@ pub struct Waiting {
     pub answer: oneshot::Receiver<Vec<u8>>,
     /// Nothing for ever.
     pub patience: Option<Duration>,
-    pub keys: Vec<Box<[u8]>>,
     /// The client wants no reply.
     pub is_muted: bool,
     /// For an XREAD with `$`, the command with the IDs that it stands for. A repetition of the

@@ -1,100 +1,13 @@
-//! Keys that come from the node that had them before, one by one, while clients use them here
-//! already. Whatever was written here since is newer.
-//!
-//! Only clusters of formats 6 and 7 move keys this way; see [`crate::handover`].
-
-use std::collections::HashSet;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
+//! A key with its value, as the words of a batch.
 
 use rung_cache::{Expiry, Hash, Key, List, Object, Set, SortedSet, Text, Value};
-use rung_resp::table::{Run, Spec, key_places};
 use rung_resp::{Args, DATABASES, OwnArgs, integer, rdb};
 
-use crate::app::State;
-use crate::directory::Directory;
-
-/// What a node says with a key that it gives away. No client can say it.
-pub const WORD: &[u8] = b"rung.moved";
-/// For how many milliseconds after the last key others are expected.
-const PATIENCE: u64 = 60_000;
-/// Keys whose changes are remembered meanwhile.
-const MOST: usize = 1 << 20;
-
-/// See the [module](self).
-#[derive(Default)]
-pub struct Arrivals {
-    /// By which nodes had the keys before: [`Directory::number`].
-    from: Vec<u64>,
-    /// By hash, what was written since.
-    written: HashSet<u64>,
-    hasher: RandomState,
-    until: u64,
-}
-
-impl Arrivals {
-    fn hash(&self, database: u8, name: &[u8]) -> u64 {
-        self.hasher.hash_one((database, name))
-    }
-
-    /// Notes what a command changes. Returns whether keys are still expected.
-    fn note_written(&mut self, spec: &Spec, args: Args, database: u8, now: u64) -> bool {
-        let places = key_places(spec, args);
-        let is_over = now > self.until || self.written.len() > MOST;
-        // Such as FLUSHALL. What a script writes it says itself.
-        if is_over || places.is_empty() && !matches!(spec.run, Run::Script) {
-            return false;
-        }
-        for place in places {
-            self.written.insert(self.hash(database, args.at(place)));
-        }
-        true
-    }
-}
-
-impl State {
-    /// Other keys belong here from now on than before. Those who had them may send them.
-    pub fn expect(&mut self, before: &Directory, now: &Directory) {
-        let shared = Arc::clone(&self.arrivals);
-        self.keys.before_write = Some(Box::new(move |store, spec, args, database| {
-            shared.lock().take_if(|it| !it.note_written(spec, args, database, store.now()));
-            Ok(())
-        }));
-        let mut arrivals = self.arrivals.lock();
-        let arrivals = arrivals.get_or_insert_default();
-        arrivals.until = self.keys.store.now() + PATIENCE;
-        // A node that has just begun does not know what was before.
-        arrivals.from.extend([before.number(), now.number_without_here()]);
-    }
-
-    pub fn forget_arrivals(&mut self) {
-        (self.arrivals, self.keys.before_write) = Default::default();
-    }
-
-    /// Takes a key over that another node has sent, if it has nothing newer.
-    pub fn take_over(&mut self, args: Args) -> bool {
-        let Some(moved) = Moved::read(args) else { return false };
-        let (now, key) = (self.keys.store.now(), Key::new(moved.database, moved.name));
-        let mut guard = self.arrivals.lock();
-        let Some(arrivals) = &mut *guard else { return false };
-        let is_expected = now <= arrivals.until && arrivals.from.contains(&moved.from);
-        let is_old = arrivals.written.contains(&arrivals.hash(moved.database, moved.name));
-        let has_room = args.bytes() <= self.keys.store.longest();
-        if !is_expected || is_old || !has_room || self.keys.store.peek(key).is_some() {
-            return false;
-        }
-        arrivals.until = now + PATIENCE;
-        // The blocked commands that this key wakes run the write hook.
-        drop(guard);
-        self.keys.store.put_back(key, moved.object, moved.expiry);
-        self.keys.tell_of_changes();
-        true
-    }
-}
+/// Every key begins with these words. They carry nothing, but the previous release parses them.
+const PREFIX: [&[u8]; 2] = [b"rung.moved", b"0"];
 
 /// A key on its way, as words.
 pub struct Moved<'a> {
-    from: u64,
     pub database: u8,
     pub name: &'a [u8],
     pub expiry: Expiry,
@@ -102,10 +15,9 @@ pub struct Moved<'a> {
 }
 
 /// Says that a key was moved here.
-pub fn say(from: u64, key: Key, object: &Object, expiry: Expiry) -> OwnArgs {
-    let mut args = OwnArgs::of([WORD]);
+pub fn say(key: Key, object: &Object, expiry: Expiry) -> OwnArgs {
+    let mut args = OwnArgs::of(PREFIX);
     let number = |number: u64| number.to_string().into_bytes();
-    args.push(&number(from));
     args.push(&number(key.database.into()));
     args.push(key.name);
     args.push(&number(if let Expiry::At(at) = expiry { at } else { 0 }));
@@ -186,7 +98,7 @@ impl<'a> Moved<'a> {
             _ => return None,
         };
         let expiry = if expires == 0 { Expiry::Never } else { Expiry::At(expires) };
-        Some(Self { from: unsigned(1)?, database, name: args.get(3)?, expiry, object })
+        Some(Self { database, name: args.get(3)?, expiry, object })
     }
 }
 
@@ -213,10 +125,10 @@ mod tests {
             Object::Set(set),
             Object::SortedSet(sorted),
         ] {
-            let said = say(u64::MAX, Key::new(3, b"a b"), &object, Expiry::At(77));
+            let said = say(Key::new(3, b"a b"), &object, Expiry::At(77));
             let moved = Moved::read(said.args()).unwrap();
-            assert_eq!((moved.from, moved.database, moved.name), (u64::MAX, 3, &b"a b"[..]));
-            let again = say(moved.from, Key::new(3, b"a b"), &moved.object, moved.expiry);
+            assert_eq!((moved.database, moved.name), (3, &b"a b"[..]));
+            let again = say(Key::new(3, b"a b"), &moved.object, moved.expiry);
             let words = |args: &OwnArgs| -> Vec<Vec<u8>> {
                 args.args().from(0).map(<[u8]>::to_vec).collect()
             };
