@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -105,11 +104,6 @@ impl Server {
         let users = records.into_iter().map(|user| (user.name.clone(), Arc::new(user)));
         self.port.logins.store(Arc::new(users.collect()));
         self.embedded.users.retain(|name| self.port.logins.load().contains_key(name));
-    }
-
-    /// Other nodes are asked only for what the cluster's format has.
-    pub fn speak(&self, format: u32) {
-        self.port.format.store(format, Ordering::Relaxed);
     }
 
     /// Counters and statements, for metrics and `ctl db top`.

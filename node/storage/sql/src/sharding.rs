@@ -38,7 +38,7 @@ pub use drawn::Drawn;
 pub use gather::{Gather, Gathering, SCHEMA_NOTICE, gathering};
 pub use join::{JoinError, join_shards};
 pub(crate) use keys::declare;
-pub use keys::{Spread, comment_with, declares_composite_key, key_of, slot_of_key, spread_of};
+pub use keys::{Spread, comment_with, key_of, slot_of_key, spread_of};
 pub(crate) use mentions::reached;
 pub use mentions::relations_used;
 pub use one_row::OneRow;

@@ -129,7 +129,6 @@ impl SqlPort {
 }
 
 fn configure(server: &Server, state: &State) {
-    server.speak(state.format);
     server.proxy.set_pool_sizes(crate::pooling::sizes(state));
     server.port.set_imports(imports(state));
     server.set_users(users(state));

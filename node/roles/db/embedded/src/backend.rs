@@ -59,8 +59,6 @@ pub enum Level {
 }
 
 impl Level {
-    /// The cluster format from which all nodes know `Current`.
-    pub const CURRENT_SINCE: u32 = 19;
     pub const CURRENT: Self = Self::Current { token: None, may_fall_back: false };
 }
 

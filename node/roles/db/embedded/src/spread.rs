@@ -32,7 +32,7 @@ use asking::internal;
 pub use keeper::{Kept, ShardKeeper};
 pub use operator::Operator;
 
-use crate::backend::{Answer, Backend, Level, Operation};
+use crate::backend::{Answer, Backend, Operation};
 use crate::shared::Shared;
 use crate::users::{User, later};
 
@@ -175,12 +175,6 @@ impl Hands {
             return None;
         }
         self.first.perform(Operation::Writes, Some(limit)).await.ok()?.writes
-    }
-
-    /// Sets the read level for the next snapshot on the primary. A sharded database always
-    /// confirms its primary first.
-    pub fn set_snapshot_level(&mut self, level: Level) {
-        self.first.snapshot_level = level;
     }
 
     /// The session ends: what is open is rolled back.
@@ -402,17 +396,8 @@ impl Hands {
         for shard in self.shards().into_iter().filter(|shard| *shard != 0) {
             self.shard(shard);
             let Some(other) = self.others.get_mut(&shard) else { continue };
-            if self.shared.coordinates_shards() {
-                // The shard's keeper tries again, and reports a failure.
-                let _ = keeper::catch_up(&mut self.first, other, &context, limit).await;
-                continue;
-            }
-            let followed = keeper::follow_schema(&mut self.first, other, &context, limit).await;
-            match followed {
-                // It was merged a moment ago.
-                Err(error) if error.state == SqlState::UNDEFINED_DATABASE => {}
-                followed => followed?,
-            }
+            // The shard's keeper tries again, and reports a failure.
+            let _ = keeper::catch_up(&mut self.first, other, &context, limit).await;
         }
         Ok(())
     }

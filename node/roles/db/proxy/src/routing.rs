@@ -58,17 +58,15 @@ const PIECE: usize = 16 * 1024;
 /// Another node asks for a server that is not here.
 const CODE_NOT_HERE: u32 = 1;
 const READY: &[u8] = b"Z\0\0\0\x05I";
-/// The cluster format whose nodes route cancel requests that have a server's process ID.
-const REAL_PROCESS_IDS: u32 = 15;
 
 /// In the place of a term: it is a client who comes, or one who only reads, and takes a copy.
 const CLIENT: u64 = 0;
 const READER: u64 = u64::MAX;
-/// In the place of a term: a node's own query at the primary. Nodes before format 8 refuse it.
+/// In the place of a term: a node's own query at the primary.
 const MONITOR: u64 = u64::MAX - 1;
-/// In the place of a term: the superuser of a sharded database, at a serving primary (format 15).
+/// In the place of a term: the superuser of a sharded database, at a serving primary .
 const PEER: u64 = u64::MAX - 2;
-/// Added to a term: the app at that term's primary, or at a replica that follows it (format 18).
+/// Added to a term: the app at that term's primary, or at a replica that follows it .
 const PRIMARY_OF: u64 = 1 << 62;
 const REPLICA_OF: u64 = 1 << 63;
 
@@ -205,8 +203,7 @@ async fn begin(
         // The relay replaces a connection that was lost.
         session.defaults = defaults.unwrap_or_default();
     }
-    let real = session.key.filter(|_| shared.format.load(Ordering::Relaxed) >= REAL_PROCESS_IDS);
-    place.encode_key(real.map(|key| key.process), &mut greeting);
+    place.encode_key(session.key.map(|key| key.process), &mut greeting);
     greeting.extend_from_slice(READY);
     Ok((session, greeting))
 }

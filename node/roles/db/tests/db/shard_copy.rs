@@ -248,8 +248,4 @@ fn a_node_with_an_outdated_slot_map_loads_nothing() {
     directory.send_replace(current);
     client.run("RESET statement_timeout");
     assert_eq!(count(&mut client, "customers"), "0");
-
-    sharded.cluster.nodes[0].server().speak(7);
-    let error = copy(&mut client, "COPY customers FROM STDIN", &customers(1..=30)).unwrap_err();
-    assert_eq!(error.state(), "0A000");
 }

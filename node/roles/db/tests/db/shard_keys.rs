@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::Cluster;
 use crate::sharded::Sharded;
 
 const TABLE: &str =
@@ -22,19 +21,4 @@ fn rows_are_placed_by_all_columns_of_the_key() {
         assert_eq!(client.value(&format!("SELECT count(*) FROM events WHERE {condition}")), "5");
     }
     assert_eq!(client.query("DELETE FROM events WHERE tenant = 1").unwrap_err(), "0A000");
-}
-
-#[test]
-fn a_composite_key_is_refused_until_the_cluster_speaks_format_8() {
-    let cluster = Cluster::start(2, 1, |_| {});
-    cluster.client().run(TABLE);
-    // The second node has no replica and sends its statements to the first.
-    let mut client = cluster.nodes[1].client();
-    for node in &cluster.nodes {
-        node.server().speak(7);
-        assert_eq!(client.query(KEY).unwrap_err(), "0A000");
-        client.run("COMMENT ON TABLE events IS 'shard key: tenant'");
-        node.server().speak(8);
-    }
-    client.run(KEY);
 }

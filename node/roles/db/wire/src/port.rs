@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use rung_proto::NodeId;
-use rung_proto::format::FORMAT;
 use rung_scram::ScramVerifier;
 use rung_transport::{Mesh, StreamKind};
 use tokio::sync::watch;
@@ -94,8 +93,6 @@ pub struct Port {
     pub config: ServerConfig,
     pub statistics: Statistics,
     pub spool: Arc<Spool>,
-    /// What other nodes understand.
-    pub format: AtomicU32,
     /// True when everything ends.
     pub shutdown: watch::Sender<bool>,
     /// Makes the salts of users who do not exist.
@@ -136,7 +133,6 @@ impl Port {
         Arc::new(Self {
             statistics: Statistics::new(limits.slow_statement),
             spool: Spool::new(config.spool.clone(), limits.spool_per_result, limits.spool_total),
-            format: AtomicU32::new(FORMAT),
             shutdown: watch::Sender::new(false),
             secret: rand::random(),
             logins: ArcSwap::default(),

@@ -206,17 +206,14 @@ fn shard(tokens: &mut Tokens<'_>) -> Result<ShardCommand, SqlError> {
     };
     let number = |tokens: &mut Tokens<'_>| tokens.integer().ok_or_else(|| tokens.unexpected());
     let words = [
-        "schema", "share", "changes", "begin", "follow", "give", "parcel", "take", "sent", "rows",
-        "replace", "read", "write",
+        "schema", "share", "changes", "begin", "give", "parcel", "take", "sent", "rows", "replace",
+        "read", "write",
     ];
     Ok(match tokens.one_of(&words) {
         Some("schema") => ShardCommand::Schema,
         Some("share") => ShardCommand::Share,
         Some("changes") => ShardCommand::Changes { after: number(tokens)? },
         Some("begin") => ShardCommand::Begin { shard: slot(tokens)?, schema: tokens.string() },
-        Some("follow") => {
-            ShardCommand::Follow { number: number(tokens)?, text: tokens.expect_string()? }
-        }
         Some("give") => {
             ShardCommand::Give { first: slot(tokens)?, last: slot(tokens)?, to: slot(tokens)? }
         }

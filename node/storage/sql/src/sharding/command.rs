@@ -29,8 +29,6 @@ pub(crate) enum ShardCommand {
     Changes { after: i64 },
     /// Makes the file a shard. All but the first one get their schema.
     Begin { shard: u16, schema: Option<String> },
-    /// Carries out a change of the schema that shard 0 has made.
-    Follow { number: i64, text: String },
     /// Packs the rows of slots for another shard, and gives the slots up.
     Give { first: u16, last: u16, to: u16 },
     /// The rows that have left with these slots.
@@ -63,7 +61,7 @@ impl ShardCommand {
 
     /// Whether the schema changes.
     pub fn is_schema(&self) -> bool {
-        matches!(self, ShardCommand::Begin { .. } | ShardCommand::Follow { .. })
+        matches!(self, ShardCommand::Begin { .. })
     }
 }
 
@@ -116,10 +114,6 @@ impl Executor {
             ShardCommand::Changes { after } => self.changes_after(*after, rows)?,
             ShardCommand::Begin { shard, schema } => {
                 self.begin_shard(*shard, schema.as_deref(), context)?;
-            }
-            ShardCommand::Follow { number, text } => {
-                let share = self.share()?.ok_or_else(|| bad("the file is not a shard"))?;
-                self.follow(&share, &[(*number, text.clone())], context)?;
             }
             ShardCommand::Give { first, last, to } => self.give(*first, *last, *to)?,
             ShardCommand::Parcel { first } => {

@@ -1,10 +1,8 @@
 //! Which columns a table is sharded by, as its comment declares.
 
 use rusqlite::types::ValueRef;
-use sqlparser::ast::{self, CommentObject};
 
 use super::shard_key::{ShardKey, slot_of_values};
-use crate::statement::{Body, Statement};
 use crate::{
     Catalog, Column, Constraint, ConstraintKind, Context, Index, PgType, Relation, SqlError,
     SqlState,
@@ -52,17 +50,6 @@ pub(crate) fn declared_in(comment: &str) -> Option<Spread> {
     }
     let after = &comment[lower.find("shard key")? + "shard key".len()..];
     ShardKey::from_comment(after).map(Spread::Key)
-}
-
-/// Whether a statement declares a shard key of several columns.
-pub fn declares_composite_key(statement: &Statement) -> bool {
-    let Body::Statement(ast) = statement.body() else { return false };
-    let ast::Statement::Comment { object_type: CommentObject::Table, comment: Some(text), .. } =
-        &**ast
-    else {
-        return false;
-    };
-    matches!(declared_in(text), Some(Spread::Key(key)) if key.is_composite())
 }
 
 /// The comment of a table, with another word on how it is spread.

@@ -198,13 +198,16 @@ fn changes_of_the_schema_are_followed_in_their_order_and_sequences_stay_apart() 
     let (_, rows) = run(&mut first, "RUNG SHARD CHANGES 0", None, true).unwrap();
     assert_eq!(rows.1, 4);
     let follow = |second: &mut Executor, number: usize, text: &str| {
-        run(second, &format!("RUNG SHARD FOLLOW {number} '{text}'"), None, true)
+        request::<bool>(
+            second,
+            &Request::Follow { entries: vec![(number as i64, text.to_owned())] },
+        )
     };
     assert!(follow(&mut second, 2, "CREATE TABLE visits (id int)").is_err());
     for (number, text) in [
         "ALTER TABLE orders ADD COLUMN paid boolean DEFAULT false",
         "CREATE TABLE visits (id serial PRIMARY KEY, customer_id bigint NOT NULL)",
-        "COMMENT ON TABLE visits IS ''shard key: customer_id''",
+        "COMMENT ON TABLE visits IS 'shard key: customer_id'",
         "TRUNCATE visits RESTART IDENTITY",
     ]
     .into_iter()

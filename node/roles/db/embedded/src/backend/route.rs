@@ -1,7 +1,6 @@
 //! Where an operation is done, and what is tried when it cannot be done there.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rung_db_wire::Cancellation;
@@ -14,16 +13,13 @@ use tokio::sync::watch;
 
 use super::failure::{locks_lost, transaction_lost};
 use super::fallback::Outage;
-use super::{Answer, Bounds, Failure, Level, LocalSession, Open, Operation, internal_call};
+use super::{Answer, Bounds, Failure, Level, LocalSession, Open, Operation};
 use crate::link::Link;
 use crate::shared::Shared;
 use crate::users::Mark;
 
 /// Between two looks for a primary, when nothing announces one.
 const LOOK: Duration = Duration::from_millis(100);
-
-/// The format of clusters whose nodes know of advisory locks.
-const LOCKS_SINCE: u32 = 2;
 
 /// Between two looks whether the locks of an idle session are still there.
 const LOOK_FOR_LOCKS: Duration = Duration::from_millis(500);
@@ -56,8 +52,6 @@ pub struct Backend {
     primary: Option<NodeId>,
     /// Where the last operation was done.
     last: Place,
-    /// The session's read level, which a snapshot on the primary must satisfy too.
-    pub snapshot_level: Level,
 }
 
 impl Backend {
@@ -81,7 +75,6 @@ impl Backend {
             locks: None,
             primary: None,
             last: Place::Here,
-            snapshot_level: Level::Any,
         }
     }
 
@@ -154,7 +147,6 @@ impl Backend {
         operation: Operation,
         limit: Option<Duration>,
     ) -> Result<Answer, SqlError> {
-        operation.check_key_format(&self.shared.format)?;
         let bounds = Bounds {
             deadline: Instant::now() + limit.unwrap_or(self.shared.config.limits.statement),
             cancel: Cancel::new(),
@@ -351,7 +343,7 @@ impl Backend {
         loop {
             let tried = self.primary_place(failed)?;
             let failure = match tried {
-                Some(place) => match self.at_confirmed(place, operation.clone(), bounds).await {
+                Some(place) => match self.at(place, operation.clone(), bounds).await {
                     Ok(answer) => return Ok(answer),
                     Err(failure) => failure,
                 },
@@ -380,26 +372,6 @@ impl Backend {
                 _ => self.wait_for_change(until).await,
             }
         }
-    }
-
-    /// A primary may not know yet that it was replaced. Before a snapshot is opened on it, a
-    /// read at the session's level proves that its data is recent enough. Since format 19, the
-    /// primary checks that itself.
-    async fn at_confirmed(
-        &mut self,
-        place: Place,
-        operation: Operation,
-        bounds: &Bounds,
-    ) -> Result<Answer, Failure> {
-        let level = self.snapshot_level;
-        if let Operation::Run { call, open: Open::Snapshot(Level::Primary) } = &operation
-            && matches!(level, Level::Linearizable | Level::Bounded(_))
-            && self.shared.format.load(Ordering::Relaxed) < Level::CURRENT_SINCE
-        {
-            let call = internal_call("SELECT 1", &call.context)?;
-            self.at(place, Operation::Read { call, level }, bounds).await?;
-        }
-        self.at(place, operation, bounds).await
     }
 
     fn node_of(&self, place: Place) -> NodeId {
@@ -515,11 +487,6 @@ impl Backend {
         operation: Operation,
         bounds: &Bounds,
     ) -> Result<Answer, Failure> {
-        let is_new = matches!(operation, Operation::Lock { .. });
-        if is_new && self.shared.format.load(Ordering::Relaxed) < LOCKS_SINCE {
-            let hint = "upgrade the nodes that run an older version";
-            return Err(SqlError::not_supported("an advisory lock in this cluster", hint).into());
-        }
         count(&self.shared.statistics.counters.sent);
         self.link(node).perform(operation, bounds).await
     }

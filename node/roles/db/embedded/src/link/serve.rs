@@ -187,9 +187,6 @@ impl Served {
         operation: Operation,
         bounds: &Bounds,
     ) -> Result<Result<Answer, Failure>, FrameError> {
-        if let Err(error) = operation.check_key_format(&self.shared.format) {
-            return Ok(Err(error.into()));
-        }
         // The copy may have left this node and come back since the link began.
         if self.local.is_void()
             && let Some(shard) = self.shared.local_shard(&self.database)

@@ -1,7 +1,6 @@
 //! Reads that may be answered with what was answered before: see [`crate::kept`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rung_db_wire::Key;
@@ -19,8 +18,6 @@ const MOMENT: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a query waits for another that is the same.
 const TURN: Duration = Duration::from_secs(10);
-/// The format of clusters whose nodes tell what was written.
-const SINCE: u32 = 6;
 
 impl Session {
     /// Answers a query whose answer may be kept for some time. Of many that ask for the same
@@ -31,10 +28,6 @@ impl Session {
         time: Duration,
     ) -> Result<Answer, SqlError> {
         let (shared, began) = (Arc::clone(&self.shared), Instant::now());
-        if shared.format.load(Ordering::Relaxed) < SINCE {
-            let level = self.level();
-            return self.perform(Operation::Read { call, level }).await;
-        }
         let key = key_of(&call);
         if let Some(answer) = self.kept(&key, time, began).await {
             return Ok(answer);

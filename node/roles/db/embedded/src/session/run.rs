@@ -199,7 +199,6 @@ impl Session {
             return self.perform(Operation::Run { call, open: Open::Nothing }).await;
         }
         if in_transaction && self.transaction.is_repeatable() {
-            self.backend.set_snapshot_level(self.level());
             // One that may write later is better off with the newest snapshot.
             let level = if self.transaction.read_only { self.level() } else { Level::Primary };
             let open = Open::Snapshot(level);
@@ -265,18 +264,15 @@ impl Session {
 
     /// How fresh the next read must be.
     pub(super) fn level(&self) -> Level {
-        let format = self.shared.format.load(std::sync::atomic::Ordering::Relaxed);
         match self.settings.freshness() {
-            freshness @ (Freshness::PreferCurrent | Freshness::Current)
-                if format >= Level::CURRENT_SINCE =>
-            {
+            freshness @ (Freshness::PreferCurrent | Freshness::Current) => {
                 let may_fall_back = freshness == Freshness::PreferCurrent;
                 Level::Current { token: self.token, may_fall_back }
             }
             Freshness::Any => Level::Any,
             Freshness::Bounded(age) => Level::Bounded(age),
-            Freshness::Session | Freshness::PreferCurrent => Level::Session(self.token),
-            Freshness::Linearizable | Freshness::Current => Level::Linearizable,
+            Freshness::Session => Level::Session(self.token),
+            Freshness::Linearizable => Level::Linearizable,
         }
     }
 

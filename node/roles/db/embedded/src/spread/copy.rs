@@ -52,13 +52,6 @@ impl Hands {
         let Some(split) = CopySplit::new(command, &catalog)? else {
             return self.open_here(0, operation, limit).await.map_err(for_client);
         };
-        // Older shards do not verify the slots of copied rows.
-        if !self.shared.coordinates_shards() {
-            return Err(SqlError::not_supported(
-                "COPY into a sharded table in this cluster",
-                "Upgrade the nodes that run an older version, or use INSERT.",
-            ));
-        }
         let mut answer = Answer::empty(&self.shared.spool);
         answer.complete.rows = split.columns() as u64;
         let call = internal(&Call { statement: split.statement().clone(), ..Call::clone(call) });

@@ -29,8 +29,8 @@ use crate::users::Mark;
 const DEFAULT_PARCEL_BYTES: usize = 256 << 10;
 const MOST_SLOTS: u16 = 2048;
 const LIMIT: Option<Duration> = Some(Duration::from_secs(60));
-/// How often reference tables are compared before format 8, and ranges are reserved during a move.
-const COMPARE: Duration = Duration::from_secs(1);
+/// How often ranges are reserved during a move.
+const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long writers of unique values may have to wait behind a reservation.
 const RESERVE_WAIT: Duration = Duration::from_millis(200);
 
@@ -51,7 +51,6 @@ pub struct ShardKeeper {
     shards: BTreeMap<u16, Backend>,
     /// Slots that are moved at once.
     at_once: u16,
-    compared: Option<Instant>,
     reserved: Option<Instant>,
     /// Whether the shard was found free of the damage that older versions could do.
     is_audited: bool,
@@ -69,7 +68,6 @@ impl ShardKeeper {
             context: Context { is_internal: true, ..Context::new(database, database) },
             shards: BTreeMap::new(),
             at_once: 1,
-            compared: None,
             reserved: None,
             is_audited: false,
             parcel_bytes: DEFAULT_PARCEL_BYTES,
@@ -148,11 +146,10 @@ impl ShardKeeper {
             self.begin().await?;
             own = self.own_report().await?;
         }
-        let is_coordinated = self.shared.coordinates_shards();
-        if is_coordinated && !own.is_upgraded {
+        if !own.is_upgraded {
             self.request::<()>(self.shard, &Request::Upgrade).await?;
         }
-        if is_coordinated && self.continue_restore(wanted).await? {
+        if self.continue_restore(wanted).await? {
             own = self.own_report().await?;
         }
         for (first, last, to) in &own.parcels {
@@ -162,12 +159,7 @@ impl ShardKeeper {
         if self.shard != 0 && self.report(0).await?.changes > own.changes {
             self.follow(self.shard).await?;
         }
-        if is_coordinated {
-            self.audit().await?;
-        } else if self.shard != 0 && self.compared.is_none_or(|at| at.elapsed() >= COMPARE) {
-            self.compared = Some(Instant::now());
-            self.compare_reference_tables(None).await?;
-        }
+        self.audit().await?;
         let mut misplaced = 0;
         let mut next = None;
         for (shard, theirs) in wanted.iter().filter(|(shard, _)| **shard != self.shard) {
@@ -176,7 +168,8 @@ impl ShardKeeper {
             next = next.or(common.ranges().first().map(|range| (*shard, *range)));
         }
         // This needs all shards. After the move, it would delay the report of the moved slots.
-        let is_due = misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= COMPARE);
+        let is_due =
+            misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= RESERVE_INTERVAL);
         if is_coordinated && is_due {
             self.reserved = Some(Instant::now());
             // Without a range, inserts are slower but still correct.
@@ -228,10 +221,7 @@ impl ShardKeeper {
         let (Some((_, first)), Some((_, other))) = (pair.next(), pair.next()) else {
             return Ok(());
         };
-        match self.shared.coordinates_shards() {
-            true => catch_up(first, other, &self.context, LIMIT).await,
-            false => follow_schema(first, other, &self.context, LIMIT).await,
-        }
+        catch_up(first, other, &self.context, LIMIT).await
     }
 
     /// Repairs stale reference rows and reports hidden rows, until there are none.
@@ -241,16 +231,16 @@ impl ShardKeeper {
         }
         let first = self.report(0).await?;
         let is_compared = self.shard == 0
-            || first.is_upgraded && self.compare_reference_tables(Some(first.changes)).await?;
+            || first.is_upgraded && self.compare_reference_tables(first.changes).await?;
         self.request::<()>(self.shard, &Request::Audit).await?;
         self.is_audited = is_compared;
         Ok(())
     }
 
-    /// Copies reference tables that differ from those of shard 0. With a log position, it does so
-    /// only while both shards are at it, since older rows would undo acknowledged changes, and
-    /// returns whether they were.
-    async fn compare_reference_tables(&mut self, position: Option<i64>) -> Result<bool, SqlError> {
+    /// Copies reference tables that differ from those of shard 0. It does so only while both shards are
+    /// at a log position, since older rows would undo acknowledged changes, and returns whether they
+    /// were.
+    async fn compare_reference_tables(&mut self, position: i64) -> Result<bool, SqlError> {
         let context = self.context.clone();
         let (_, catalog) = schema(self.shard(0), &context).await?;
         let is_reference = |it: &&Arc<_>| spread_of(it) == Some(Spread::Reference);
@@ -274,12 +264,8 @@ impl ShardKeeper {
         failure.map_or(Ok(is_compared), Err)
     }
 
-    async fn replace(&mut self, rows: Bytes, position: Option<i64>) -> Result<bool, SqlError> {
+    async fn replace(&mut self, rows: Bytes, position: i64) -> Result<bool, SqlError> {
         let context = self.context.clone();
-        let Some(position) = position else {
-            let own = self.shard(self.shard);
-            return ask(own, &context, "RUNG SHARD REPLACE", Some(rows), LIMIT).await.map(|_| true);
-        };
         if self.report(0).await?.changes != position {
             return Ok(false);
         }
@@ -342,20 +328,15 @@ impl ShardKeeper {
         let text = format!("RUNG SHARD PARCEL {first}");
         let rows = value(self.shard(self.shard), &context, &text).await?;
         let (bytes, head) = (rows.len(), rows.slice(..PARCEL_HEAD.min(rows.len())));
-        if self.shared.coordinates_shards() {
-            let changes = self.report(self.shard).await?.changes;
-            match self.hand_over((first, last, to), changes, rows).await {
-                // This shard missed a change before it packed the rows.
-                Err(error) if error.state == SqlState::NEEDS_COORDINATION => {
-                    let recall = Request::Recall { first, head: head.to_vec(), changes };
-                    self.request::<()>(self.shard, &recall).await?;
-                    return self.own_report().await.map(|_| bytes);
-                }
-                taken => taken?,
+        let changes = self.report(self.shard).await?.changes;
+        match self.hand_over((first, last, to), changes, rows).await {
+            // This shard missed a change before it packed the rows.
+            Err(error) if error.state == SqlState::NEEDS_COORDINATION => {
+                let recall = Request::Recall { first, head: head.to_vec(), changes };
+                self.request::<()>(self.shard, &recall).await?;
+                return self.own_report().await.map(|_| bytes);
             }
-        } else {
-            let text = format!("RUNG SHARD TAKE {first} {last}");
-            ask(self.shard(to), &context, &text, Some(rows), LIMIT).await?;
+            taken => taken?,
         }
         let text = format!("RUNG SHARD SENT {first}");
         ask(self.shard(self.shard), &context, &text, Some(head), LIMIT).await?;
@@ -444,23 +425,4 @@ pub(super) async fn catch_up(
         }
     };
     request(other, context, &message, limit).await
-}
-
-/// As [`catch_up`], with the commands that nodes know before format 8.
-pub(super) async fn follow_schema(
-    first: &mut Backend,
-    other: &mut Backend,
-    context: &Context,
-    limit: Option<Duration>,
-) -> Result<(), SqlError> {
-    let own = report(other, context).await?;
-    if !own.has_begun {
-        return Ok(());
-    }
-    let text = format!("RUNG SHARD CHANGES {}", own.changes);
-    for (number, text) in log_entries(&ask(first, context, &text, None, limit).await?)? {
-        let text = text.replace('\'', "''");
-        ask(other, context, &format!("RUNG SHARD FOLLOW {number} '{text}'"), None, limit).await?;
-    }
-    Ok(())
 }

@@ -1,34 +1,14 @@
 //! The shard keys of rows that a statement writes and names in another way.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::FutureExt;
 use rung_sql::SqlError;
-use rung_sql::sharding::{Drawn, Given, OneRow, declares_composite_key, key_change_refused};
+use rung_sql::sharding::{Drawn, Given, OneRow, key_change_refused};
 
 use super::Hands;
 use super::asking::{fields, value};
 use crate::backend::{Answer, Call, Operation, internal_call};
-
-/// The first format in which every node computes slots of composite keys.
-const COMPOSITE_KEYS_SINCE: u32 = 8;
-
-impl Operation {
-    /// Refuses to declare a composite shard key while a node may read only its first column.
-    pub(crate) fn check_key_format(&self, format: &AtomicU32) -> Result<(), SqlError> {
-        match self {
-            Operation::Write(call) | Operation::Run { call, .. }
-                if format.load(Ordering::Relaxed) < COMPOSITE_KEYS_SINCE
-                    && declares_composite_key(&call.statement) =>
-            {
-                let hint = "Upgrade the nodes that run an older version.";
-                Err(SqlError::not_supported("a shard key of several columns in this cluster", hint))
-            }
-            _ => Ok(()),
-        }
-    }
-}
 
 /// The values of a row's key columns.
 type Key = Vec<String>;

@@ -1,7 +1,6 @@
 //! Runs a statement on the shard that has its rows.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
@@ -11,9 +10,6 @@ use rung_sql::{CopyDirection, Kind, SqlError, SqlState};
 use super::{Hands, LOOK, Retries, elsewhere, merged_away, moved_away};
 use crate::backend::{Answer, Call, Level, Open, Operation};
 use crate::heat::ONE_IN;
-
-/// The first format in which every shard accepts all that this router sends to it.
-const SAME_ROUTER_SINCE: u32 = 8;
 
 impl Hands {
     pub(super) async fn route(&mut self, call: &Call) -> Result<Route, SqlError> {
@@ -127,12 +123,6 @@ impl Hands {
         let done = done.map_err(|error| merged_away(shard, error));
         if rand::random::<u8>().is_multiple_of(ONE_IN) {
             self.feel(call, begun.elapsed()).await;
-        }
-        // An older node cannot prove as much, and rejects what it would have gathered.
-        let is_rejected = done.as_ref().is_err_and(|error| error.state == SqlState::ROWS_ELSEWHERE);
-        let has_older_nodes = self.shared.format.load(Ordering::Relaxed) < SAME_ROUTER_SINCE;
-        if is_rejected && has_older_nodes && is_read(call) {
-            return self.gather_isolated(call, limit).boxed().await;
         }
         done
     }

@@ -2,7 +2,6 @@
 //! transactions. See `rung_sql::sharding::coordination` for the shard's side.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rung_sql::sharding::coordination::{Coordination, Need};
@@ -12,16 +11,6 @@ use super::broadcast::Broadcast;
 use super::unique::ValueLocks;
 use super::{Hands, LOOK, Retries, moved_away};
 use crate::backend::{Answer, Backend, Call, Open, Operation};
-use crate::shared::Shared;
-
-/// The format of clusters whose nodes coordinate writes between shards.
-const COORDINATION_SINCE: u32 = 8;
-
-impl Shared {
-    pub(super) fn coordinates_shards(&self) -> bool {
-        self.format.load(Ordering::Relaxed) >= COORDINATION_SINCE
-    }
-}
 
 /// What a transaction holds on other shards than its own.
 #[derive(Default)]
@@ -131,9 +120,7 @@ impl Hands {
         let Some(call) = self.coordinator.copy.take() else { return Ok(()) };
         let Kind::Copy(command) = call.statement.kind() else { return Ok(()) };
         match &command.source {
-            CopySource::Table { table, .. }
-                if self.open_at == Some(0) && self.shared.coordinates_shards() =>
-            {
+            CopySource::Table { table, .. } if self.open_at == Some(0) => {
                 self.publish(table, &call.context, limit).await.map_err(for_client)
             }
             _ => Ok(()),
