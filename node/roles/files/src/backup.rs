@@ -104,10 +104,6 @@ impl Files {
     ) -> Result<Object, E> {
         let state = self.state(app).await?;
         let mut content = NewContent { blobs: Vec::new(), inline: stored.extents.inline.clone() };
-        // Shared directories can exceed the quota, and their backup must still fit.
-        let has_file_store = state.settings().has_file_store;
-        let reserve = if has_file_store { Mutation::ReserveWrite } else { Mutation::Reserve };
-        let put = if has_file_store { Mutation::Import } else { Mutation::Put };
         // Dropping a handle before the commit would release its blob.
         let mut handles = Vec::new();
         for &blob in stored.blobs() {
@@ -120,14 +116,17 @@ impl Files {
                 }
             });
             // Appends produce blobs that `stage` would return as inline bytes.
-            let staged = Box::pin(state.stage_blob(blob.size, body.boxed(), reserve)).await?;
+            // Shared directories can exceed the quota, and their backup must still fit.
+            let staged =
+                Box::pin(state.stage_blob(blob.size, body.boxed(), Mutation::ReserveWrite)).await?;
             content.blobs.extend(staged_content(&staged)?.blobs);
             handles.push(staged);
         }
         let Object { key, etag, modified_ms, attributes, .. } = stored.object.clone();
         let (etag, modified_ms) = (Some(etag), Some(modified_ms));
         let new = NewObject { attributes, etag, modified_ms, ..NewObject::new(key) };
-        let response = state.commit(content, |content| put(new.clone(), content)).await?;
+        let response =
+            state.commit(content, |content| Mutation::Import(new.clone(), content)).await?;
         Ok(expect_response!(response, Response::Object(object) => object)?)
     }
 }

@@ -159,10 +159,6 @@ fn opened(state: Arc<BucketState>, response: Response) -> Result<Option<Opened>,
 }
 
 impl Bucket for ReplicatedBucket {
-    fn file_store(&self) -> Option<&dyn FileStore> {
-        self.files.known(&self.app)?.settings().has_file_store.then_some(self)
-    }
-
     fn head<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<Object>> {
         extract!(self.query("head", Query::Head(key.to_owned())), Head)
     }

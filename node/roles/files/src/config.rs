@@ -87,6 +87,4 @@ pub struct BucketSettings {
     pub hold: bool,
     /// Whether off-site backups are on; see [`crate::Files::set_offsite_through`].
     pub offsite: bool,
-    /// Whether every node supports the requests and tables of [`rung_bucket::FileStore`].
-    pub has_file_store: bool,
 }

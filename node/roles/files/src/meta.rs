@@ -114,7 +114,6 @@ struct Writer<'a> {
     db: &'a Connection,
     cx: &'a Context<'a>,
     counters: Counters,
-    has_file_tables: bool,
 }
 
 /// The first mutation creates the tables.
@@ -181,13 +180,10 @@ fn query_empty(query: &Query, members: impl Fn() -> Members) -> Reply {
 /// After an error the caller must roll back.
 fn apply(db: &Connection, cx: &Context<'_>, mutation: &Mutation) -> Reply {
     let before = counters(db)?;
-    let mut has_file_tables = files::has_tables(db)?;
-    // The sender may have learned of the new cluster format before this node.
-    if !has_file_tables && (cx.settings.has_file_store || mutation.is_file_operation()) {
+    if !files::has_tables(db)? {
         db.execute_batch(files::SCHEMA)?;
-        has_file_tables = true;
     }
-    let mut writer = Writer { db, cx, counters: before, has_file_tables };
+    let mut writer = Writer { db, cx, counters: before };
     let response = writer.dispatch(mutation)?;
     let after = writer.counters;
     check_growth(cx, mutation, &before, &after)?;
@@ -269,7 +265,7 @@ impl Writer<'_> {
             return Ok(false);
         }
         requests::expire(self.db, self.ago(requests::SESSION_LIFETIME))?;
-        let more_leases = self.has_file_tables && self.expire_leases()?;
+        let more_leases = self.expire_leases()?;
         Ok(more_leases | self.expire_uploads()? | self.expire_blobs(space)?)
     }
 

@@ -58,7 +58,6 @@ pub(crate) enum Query {
     Parts { upload: UploadName, after: u32, max: usize },
     Uploads { prefix: String, after: UploadName, max: usize },
     Rows(Vec<BlobId>),
-    // The rest needs cluster format 14.
     OpenFile(FileId),
     UsedBytes,
 }
@@ -122,7 +121,7 @@ pub(crate) enum Mutation {
 }
 
 impl Mutation {
-    /// Whether it belongs to [`rung_bucket::FileStore`], and so needs cluster format 14.
+    /// Whether it belongs to [`rung_bucket::FileStore`].
     pub fn is_file_operation(&self) -> bool {
         matches!(
             self,

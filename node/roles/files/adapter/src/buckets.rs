@@ -16,7 +16,7 @@ use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
 use rung_shard::{Directory, Shard};
 use tokio::sync::watch;
 
-use crate::{FILE_STORE_SINCE, FilesRole, cleanup};
+use crate::{FilesRole, cleanup};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
@@ -144,7 +144,6 @@ impl Buckets {
             quota: state.apps.get(store.owner()).and_then(AppRecord::bucket_quota),
             hold: shard.recovery.is_some() || may_have_tails,
             offsite: state.backup.is_some(),
-            has_file_store: state.format >= FILE_STORE_SINCE,
         })
     }
 

@@ -8,7 +8,6 @@ use rung_control_plane::{State, View};
 use rung_host::machine::clock::now_ms;
 use rung_host::{Host, finding};
 
-use crate::FILE_STORE_SINCE;
 use crate::findings::CHECK;
 
 const RETENTION_MS: u64 = 3_600_000;
@@ -21,9 +20,6 @@ fn is_recent(failure: &FailedWrite) -> bool {
 
 /// Publishes an app's latest failure on this node.
 pub fn record(host: &Host, app: &str, message: &str) {
-    if host.control.state().format < FILE_STORE_SINCE {
-        return;
-    }
     let failure = FailedWrite { app: app.to_owned(), at_ms: now_ms(), message: message.to_owned() };
     host.soft.update(|mine| {
         mine.failed_writes.retain(|it| it.app != app && is_recent(it));

@@ -23,7 +23,7 @@ pub fn buckets(state: &State, view: &View) -> Vec<Finding> {
 fn ignored_acls(app: &str, state: &State) -> Option<Finding> {
     let bucket = state.apps.get(app)?.bucket()?;
     let is_undecided = !bucket.public.is_empty() && bucket.honor_private_acl.is_none();
-    (is_undecided && state.format >= crate::FILE_STORE_SINCE).then(|| {
+    is_undecided.then(|| {
         let prefixes = bucket.public.join(", ");
         let message =
             format!("objects of {app} below {prefixes} are public even with a private ACL");

@@ -39,8 +39,6 @@ const S3_PORT: PortSpec = PortSpec::loopback(rung_bucket::PORT);
 const DIRECTORY: &str = "files";
 /// Replaces the day for which unreferenced blobs are retained.
 const GRACE_VARIABLE: &str = "RUNG_FILES_GRACE";
-/// The cluster format that has locks, appends, ACLs and reports of failed writes.
-const FILE_STORE_SINCE: u32 = 14;
 const MAX_THREADS: usize = 4;
 const MAX_BLOCKING_THREADS: usize = 64;
 

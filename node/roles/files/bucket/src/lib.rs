@@ -48,10 +48,7 @@ pub trait Content: Send + Sync {
 }
 
 /// One app's objects. Implementations retry across a failover and enforce their own deadlines.
-pub trait Bucket: Send + Sync {
-    /// `None` until every node of the cluster supports these operations.
-    fn file_store(&self) -> Option<&dyn FileStore>;
-
+pub trait Bucket: FileStore {
     fn head<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<Object>>;
 
     fn open<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<(Object, Arc<dyn Content>)>>;

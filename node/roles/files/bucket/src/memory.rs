@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rung_system::now_ms;
 
 use crate::{
-    Attributes, Body, Bucket, BucketError, Condition, Content, FileStore, ListQuery, Listing,
+    Attributes, Body, Bucket, BucketError, Condition, Content, ListQuery, Listing,
     MAX_ATTRIBUTE_BYTES, MAX_KEY_BYTES, MAX_PAGE, MAX_PART_BYTES, MAX_PARTS, MIN_PART_BYTES,
     NewObject, Object, Outcome, Part, Staged, Upload,
 };
@@ -166,10 +166,6 @@ impl Content for Stored {
 }
 
 impl Bucket for MemoryBucket {
-    fn file_store(&self) -> Option<&dyn FileStore> {
-        Some(self)
-    }
-
     fn head<'a>(&'a self, key: &'a str) -> Outcome<'a, Option<Object>> {
         self.run(move |state| Ok(state.objects.get(key).map(|(object, _)| object.clone())))
     }

@@ -70,13 +70,13 @@ impl Volume {
     /// Does nothing if another client has replaced or deleted the file in the meantime.
     async fn store_attributes(&self, key: &str, known: &Metadata, change: &Change) -> Result<()> {
         let is_directory = known.kind == FileType::Directory;
-        if let Some((store, version)) = self.bucket.file_store().zip(known.version)
+        if let Some(version) = known.version
             && !is_directory
         {
             let (has_mode, has_time) = (change.mode.is_some(), change.modified.is_some());
             let attributes = change.apply(known.clone()).changed_attributes(has_mode, has_time);
             let write = FileWrite::append(FileId { version, key: key.to_owned() }, attributes);
-            return match store.write_file(write, None).await {
+            return match self.bucket.write_file(write, None).await {
                 Ok(_) | Err(BucketError::NoSuchKey) => Ok(()),
                 Err(error) => Err(errno(error)),
             };

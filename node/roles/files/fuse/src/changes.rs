@@ -139,7 +139,6 @@ impl Volume {
 
     /// Counts the pending changes of this mount, but not those of others.
     async fn check_quota(&self, ino: u64, size: u64) -> Result<()> {
-        let Some(store) = self.bucket.file_store() else { return Ok(()) };
         {
             let mut inodes = self.inodes();
             let inode = inodes.get(ino)?;
@@ -147,7 +146,7 @@ impl Volume {
                 return Ok(());
             }
         }
-        let free = store.free_bytes().await.map_err(errno)?;
+        let free = self.bucket.free_bytes().await.map_err(errno)?;
         let mut inodes = self.inodes();
         let free = free.map_or(u64::MAX, |free| free.saturating_sub(inodes.growth_except(ino)));
         let open = inodes.get(ino)?.open()?;

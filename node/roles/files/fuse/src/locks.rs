@@ -196,12 +196,12 @@ impl Volume {
         file: Option<&FileId>,
     ) -> Result<bool> {
         let granted = async {
-            let Some((store, file)) = self.bucket.file_store().zip(file) else { return Ok(true) };
+            let Some(file) = file else { return Ok(true) };
             let known = self.locks.table.lock().lease;
             let lease = match known {
                 Some(lease) => lease,
                 None => {
-                    let new = store.create_lease().await.map_err(errno)?;
+                    let new = self.bucket.create_lease().await.map_err(errno)?;
                     *self.locks.table.lock().lease.get_or_insert(new)
                 }
             };
@@ -234,9 +234,8 @@ impl Volume {
             Some(_) => return self.upload(ino, Trigger::Sync).await,
             None => {}
         }
-        let (store, _names) =
-            (self.bucket.file_store().ok_or(Errno::EIO)?, self.names.read().await);
-        match store.open_file(file.clone()).await.map_err(errno)? {
+        let _names = self.names.read().await;
+        match self.bucket.open_file(file.clone()).await.map_err(errno)? {
             Some(opened) => {
                 let is_same =
                     self.inodes().get(ino)?.metadata.etag.as_ref() == Some(&opened.0.etag);
@@ -302,8 +301,7 @@ impl Volume {
         lease: u64,
         change: LockChange,
     ) -> std::result::Result<(), BucketError> {
-        let Some(store) = self.bucket.file_store() else { return Ok(()) };
-        let result = store.change_locks(lease, change).await;
+        let result = self.bucket.change_locks(lease, change).await;
         if result == Err(BucketError::LeaseRevoked) {
             let mut table = self.locks.table.lock();
             if table.lease.take_if(|current| *current == lease).is_some() {

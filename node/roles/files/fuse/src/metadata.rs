@@ -20,7 +20,7 @@ pub(crate) struct Metadata {
     /// Of the stored object. `None` for a directory without a marker, and for a file whose
     /// changes were discarded.
     pub etag: Option<String>,
-    /// Identifies the file across writes and renames. `None` before cluster format 14.
+    /// Identifies the file across writes and renames.
     pub version: Option<u64>,
 }
 

@@ -74,7 +74,7 @@ impl Volume {
                 file => (file, None),
             },
         };
-        let found = file.as_ref().map(|(object, _)| self.metadata(object));
+        let found = file.as_ref().map(|(object, _)| Metadata::of(object));
         let mut inodes = self.inodes();
         inodes.lose_replaced(&key, found.as_ref(), since);
         if let Some(ino) = inodes.current(&key).filter(|_| may_retry) {
@@ -140,7 +140,7 @@ impl Volume {
         })?;
         let version = (metadata.kind == FileType::RegularFile).then(Version::default);
         let mut inodes = self.inodes();
-        let ino = inodes.look_up(key, self.metadata(&object), version);
+        let ino = inodes.look_up(key, Metadata::of(&object), version);
         inodes.get(ino)?.mark_stored();
         Ok(ino)
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use futures_util::StreamExt;
-use rung_bucket::{Body, BucketError, Condition, FileId, FileWrite, NewObject, Opened};
+use rung_bucket::{BucketError, FileId, FileWrite, Opened};
 
 use crate::changes::Kind;
 use crate::inodes::{Open, Place};
@@ -43,9 +43,6 @@ impl Open {
 impl Volume {
     /// Starts the background uploads that are due.
     pub fn upload_overdue(self: &Arc<Self>) {
-        if self.bucket.file_store().is_none() {
-            return;
-        }
         let mut inodes = self.inodes();
         for (ino, open) in inodes.open_files() {
             let (Some(delay), Some(changes)) = (open.background_delay(), &mut open.changes) else {
@@ -135,7 +132,6 @@ impl Volume {
         Ok(kind == Kind::Rewrite && matches!(self.bucket.head(&key).await, Ok(Some(_))))
     }
 
-    /// Before cluster format 14 every write changes the version, so only the key identifies a file.
     pub async fn file_id(&self, ino: u64) -> Result<Option<FileId>> {
         let (version, key, is_linked) = {
             let mut inodes = self.inodes();
@@ -173,56 +169,24 @@ impl Volume {
             let body = open.scratch.clone().ok_or(Errno::EIO)?.stream(start..metadata.size);
             (write, metadata.size - start, body, is_linked)
         };
-        let Some(store) = self.bucket.file_store() else {
-            return Ok(self.store_whole(ino, write, size, body).await);
-        };
         let stored = async {
             if !is_linked {
-                store.open_file(write.file.clone()).await?.ok_or(BucketError::NoSuchKey)?;
+                self.bucket.open_file(write.file.clone()).await?.ok_or(BucketError::NoSuchKey)?;
             }
-            let staged = store.stage_write(size, body).await?;
+            let staged = self.bucket.stage_write(size, body).await?;
             let _names = self.names.read().await;
             write.lease = self.locks.fence(write.file.version, kind)?;
-            let opened = store.write_file(write, Some(staged)).await?;
+            let opened = self.bucket.write_file(write, Some(staged)).await?;
             self.adopt(ino, opened, kind >= Kind::Edit);
             Ok(())
         };
         Ok(stored.await)
     }
 
-    /// Emulates a write in place with a conditional put, before cluster format 14.
-    async fn store_whole(
-        &self,
-        ino: u64,
-        write: FileWrite,
-        size: u64,
-        body: Body<'_>,
-    ) -> BucketResult<()> {
-        let open = async |key: String| self.bucket.open(&key).await?.ok_or(BucketError::NoSuchKey);
-        let (old, content) = open(write.file.key).await?;
-        let retained = if write.appends { old.size } else { 0 };
-        let body = content.read(0..retained).chain(body).boxed();
-        let staged = self.bucket.stage(retained + size, body).await?;
-        // The file may have been renamed or deleted during the transfer.
-        let _names = self.names.read().await;
-        let key = self.inodes().get(ino).and_then(|it| it.key().map(str::to_owned));
-        let key = key.map_err(|_| BucketError::NoSuchKey)?;
-        let etag = write.expected_etag.or(write.appends.then_some(old.etag));
-        let condition = etag.map_or(Condition::Present, Condition::Etag);
-        let mut attributes = old.attributes;
-        rung_bucket::remove_checksums(&mut attributes);
-        attributes.extend(write.attributes);
-        self.bucket
-            .put(NewObject { attributes, condition, ..NewObject::new(&key) }, staged)
-            .await?;
-        self.adopt(ino, open(key).await.map_err(|_| BucketError::OutcomeUnknown)?, false);
-        Ok(())
-    }
-
     /// Makes an open inode show a newer state of its file. The caller holds the inode's lock and
     /// [`Volume::names`].
     pub fn adopt(&self, ino: u64, (object, content): Opened, scratch_matches: bool) {
-        let metadata = self.metadata(&object);
+        let metadata = Metadata::of(&object);
         let mut inodes = self.inodes();
         if let Ok(Some(open)) = inodes.get(ino).map(|it| it.open.as_mut()) {
             self.blocks.remove(open.cache_key);

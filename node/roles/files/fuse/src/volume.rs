@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fuser::{Errno, FileAttr};
 use parking_lot::{Mutex, MutexGuard};
-use rung_bucket::{Bucket, BucketError, LEASE_DURATION, Object};
+use rung_bucket::{Bucket, BucketError, LEASE_DURATION};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, RwLock};
 use tracing::{Instrument, Span};
@@ -18,7 +18,6 @@ use crate::blocks::BlockCache;
 use crate::inodes::Inodes;
 use crate::listing::Listings;
 use crate::locks::Locks;
-use crate::metadata::Metadata;
 use crate::scratch::ScratchSpace;
 
 const TICK: Duration = Duration::from_secs(LEASE_DURATION.as_secs() / 5);
@@ -99,11 +98,6 @@ impl Volume {
     pub fn report_file(&self, ino: u64, problem: fmt::Arguments<'_>) {
         let key = self.inodes().get(ino).map(|inode| inode.last_key.clone());
         self.report(&key.unwrap_or_default(), problem);
-    }
-
-    pub fn metadata(&self, object: &Object) -> Metadata {
-        let version = self.bucket.file_store().map(|_| object.version);
-        Metadata { version, ..Metadata::of(object) }
     }
 
     pub fn inodes(&self) -> MutexGuard<'_, Inodes> {

@@ -69,7 +69,7 @@ pub async fn upload(
     let headers = to_headers(&fields)?;
     let mut attributes = attributes::from_headers(&headers)?;
     let canned = fields.get("acl").or_else(|| fields.get(acl::HEADER));
-    acl::record(config, canned.map(String::as_str), &mut attributes);
+    acl::record(canned.map(String::as_str), &mut attributes);
     let (md5, mut verifier) =
         (ContentMd5::from_headers(&headers)?, Verifier::from_headers(&headers)?);
     barrier.is_open.store(true, Relaxed);

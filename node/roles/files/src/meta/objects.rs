@@ -111,9 +111,7 @@ impl Writer<'_> {
         self.remove_reference(&extents)?;
         execute(self.db, "DELETE FROM objects WHERE key = ?1", [key.as_bytes()])?;
         execute(self.db, "DELETE FROM contents WHERE version = ?1", [int(object.version)])?;
-        if self.has_file_tables {
-            execute(self.db, "DELETE FROM renamed WHERE version = ?1", [int(object.version)])?;
-        }
+        execute(self.db, "DELETE FROM renamed WHERE version = ?1", [int(object.version)])?;
         self.counters.objects -= 1;
         Ok(())
     }
@@ -142,10 +140,8 @@ impl Writer<'_> {
         }
         let sql = "UPDATE objects SET key = ?2 WHERE key = ?1";
         execute(self.db, sql, [from.as_bytes(), to.as_bytes()])?;
-        if self.has_file_tables {
-            let sql = "REPLACE INTO renamed SELECT version, key FROM objects WHERE key = ?1";
-            execute(self.db, sql, [to.as_bytes()])?;
-        }
+        let sql = "REPLACE INTO renamed SELECT version, key FROM objects WHERE key = ?1";
+        execute(self.db, sql, [to.as_bytes()])?;
         Ok(())
     }
 

@@ -50,7 +50,6 @@ impl Primary {
                 quota: None,
                 hold: false,
                 offsite: false,
-                has_file_store: true,
             },
             disk_is_full: false,
             number: 0,

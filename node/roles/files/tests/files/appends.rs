@@ -14,7 +14,7 @@ async fn concurrent_appends_are_all_stored_without_copying_the_file() {
     let original = first.put("log", &start).await.unwrap();
     let file = &FileId { version: original.version, key: original.key };
     let writers = cluster.nodes.iter().map(|node| async move {
-        let (store, mut appended) = (node.bucket.file_store().unwrap(), Vec::new());
+        let (store, mut appended) = (&node.bucket, Vec::new());
         for (index, size) in (0..30).zip([10, 4096, 3000, 4000, 4097, 30_000].iter().cycle()) {
             let bytes = data(node.id.0 * 100 + index, *size);
             let staged = store.stage_write(*size as u64, body(&bytes)).await.unwrap();
@@ -49,7 +49,7 @@ async fn a_file_with_a_small_blob_is_restored_whole_although_it_exceeds_the_quot
     target.configure(&settings);
     let (node, whole) = (&source.nodes[0], data(0, 5100));
     let original = node.put("log", &whole.slice(..100)).await.unwrap();
-    let store = node.bucket.file_store().unwrap();
+    let store = &node.bucket;
     let staged = store.stage_write(5000, body(&whole.slice(100..))).await.unwrap();
     assert_eq!(store.free_bytes().await, Ok(Some(3900)), "an upload is not counted yet");
     let file = FileId { version: original.version, key: original.key };

@@ -25,14 +25,8 @@ pub const MIB: usize = 1 << 20;
 const SERVICE: u16 = 18;
 const STREAM: StreamKind = StreamKind(11);
 const GROUP: GroupId = GroupId(9);
-pub const SETTINGS: BucketSettings = BucketSettings {
-    identity: 1,
-    group: GROUP,
-    quota: None,
-    hold: false,
-    offsite: false,
-    has_file_store: true,
-};
+pub const SETTINGS: BucketSettings =
+    BucketSettings { identity: 1, group: GROUP, quota: None, hold: false, offsite: false };
 
 pub struct Cluster {
     pub nodes: Vec<Node>,

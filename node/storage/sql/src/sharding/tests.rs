@@ -198,10 +198,7 @@ fn changes_of_the_schema_are_followed_in_their_order_and_sequences_stay_apart() 
     let (_, rows) = run(&mut first, "RUNG SHARD CHANGES 0", None, true).unwrap();
     assert_eq!(rows.1, 4);
     let follow = |second: &mut Executor, number: usize, text: &str| {
-        request::<bool>(
-            second,
-            &Request::Follow { entries: vec![(number as i64, text.to_owned())] },
-        )
+        request::<()>(second, &Request::Follow { entries: vec![(number as i64, text.to_owned())] })
     };
     assert!(follow(&mut second, 2, "CREATE TABLE visits (id int)").is_err());
     for (number, text) in [

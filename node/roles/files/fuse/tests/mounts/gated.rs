@@ -1,7 +1,7 @@
 //! A bucket in memory whose large uploads can be held up.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use rung_bucket::memory::MemoryBucket;
 use rung_bucket::{
@@ -19,8 +19,6 @@ pub struct GatedBucket {
     pub gate: Mutex<()>,
     pub reached_gate: Notify,
     pub staged_bytes: AtomicU64,
-    /// Simulates a cluster that is being upgraded.
-    pub lacks_file_store: AtomicBool,
 }
 
 macro_rules! delegate {
@@ -48,10 +46,6 @@ impl FileStore for GatedBucket {
 }
 
 impl Bucket for GatedBucket {
-    fn file_store(&self) -> Option<&dyn FileStore> {
-        (!self.lacks_file_store.load(Relaxed)).then_some(self)
-    }
-
     fn stage<'a>(&'a self, size: u64, body: Body<'a>) -> Outcome<'a, Staged> {
         Box::pin(async move {
             self.staged_bytes.fetch_add(size, Relaxed);

@@ -138,22 +138,3 @@ fn a_file_whose_upload_failed_replaces_no_other() {
     assert_eq!(errno(fs::rename(scene.a.join("tmp"), scene.a.join("f"))), libc::EIO);
     assert_eq!(text(scene.b.join("f")), "good");
 }
-
-#[test]
-fn open_files_keep_working_through_an_upgrade() {
-    let Some(scene) = Scene::new() else { return };
-    scene.bucket.lacks_file_store.store(true, Relaxed);
-    fs::write(scene.a.join("log"), "x").unwrap();
-    open_to_edit(scene.b.join("log")).write_all(b"0").unwrap();
-    let mut logs = [&scene.a, &scene.b].map(|root| open_to_append(root.join("log")));
-    for other in [&scene.a, &scene.b] {
-        for (log, line) in logs.iter_mut().zip([b"a", b"b"]) {
-            log.write_all(line).and_then(|()| log.sync_all()).unwrap();
-        }
-        logs[0].lock().unwrap();
-        assert!(open_to_edit(other.join("log")).try_lock().is_err());
-        logs[0].unlock().unwrap();
-        scene.bucket.lacks_file_store.store(false, Relaxed);
-    }
-    assert_eq!(text(scene.a.join("log")), "0abab");
-}

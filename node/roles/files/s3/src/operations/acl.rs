@@ -4,7 +4,6 @@ use http::StatusCode;
 use rung_bucket::{Attributes, BucketError, FileId, FileWrite, Object};
 
 use super::Call;
-use crate::buckets::BucketConfig;
 use crate::connection::RequestBody;
 use crate::error::{Code, Result, S3Error};
 use crate::response::{Response, empty};
@@ -18,8 +17,8 @@ const GRANT: &str = "<Grant><Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchem
 
 /// Records the canned ACL of an upload even if it is not honored now, so that enabling
 /// `honor_private_acl` also protects existing objects.
-pub fn record(config: &BucketConfig, canned: Option<&str>, attributes: &mut Attributes) {
-    match canned.filter(|_| config.honor_private_acl || config.bucket.file_store().is_some()) {
+pub fn record(canned: Option<&str>, attributes: &mut Attributes) {
+    match canned {
         None | Some("") => {}
         Some("public-read" | "public-read-write") => drop(attributes.remove(ATTRIBUTE)),
         Some(_) => drop(attributes.insert(ATTRIBUTE.to_owned(), PRIVATE.to_owned())),
@@ -57,21 +56,19 @@ pub async fn put(call: Call<'_>, body: &mut RequestBody) -> Result<Response> {
         None => parse_policy(&body, &call.config.name)?,
     };
     let object = call.bucket().head(call.key).await?.ok_or(BucketError::NoSuchKey)?;
-    let store = call.bucket().file_store();
-    let can_hide = call.config.honor_private_acl && store.is_some();
     let refuse = |why| Err(Code::AccessControlListNotSupported.because(why));
     match (wants_public, call.config.is_public(call.key)) {
         (true, false) => return refuse("only keys below a prefix in `[files] public` are public"),
-        (false, true) if !can_hide => {
+        (false, true) if !call.config.honor_private_acl => {
             return refuse("the key has a public prefix; set `[files] honor_private_acl = true`");
         }
         _ => {}
     }
-    if let Some(store) = store.filter(|_| wants_public == is_private(&object)) {
+    if wants_public == is_private(&object) {
         let acl = if wants_public { "public-read" } else { PRIVATE };
         let attributes = [(ATTRIBUTE.to_owned(), acl.to_owned())].into();
         let file = FileId { version: object.version, key: object.key };
-        store.write_file(FileWrite::append(file, attributes), None).await?;
+        call.bucket().write_file(FileWrite::append(file, attributes), None).await?;
     }
     Ok(empty(StatusCode::OK))
 }

@@ -45,7 +45,7 @@ pub async fn object(call: Call<'_>) -> Result<Response> {
         let inherited = [CHECKSUM, acl::ATTRIBUTE].map(|it| source.attributes.remove_entry(it));
         let mut attributes = replacement.clone().unwrap_or(source.attributes);
         attributes.extend(inherited.into_iter().flatten());
-        acl::record(call.config, call.request.header(acl::HEADER), &mut attributes);
+        acl::record(call.request.header(acl::HEADER), &mut attributes);
         let (condition, etag) = (condition.clone(), Some(source.etag));
         let to = NewObject { attributes, condition, etag, ..NewObject::new(call.key) };
         match call.bucket().copy(&from, source.version, to).await {

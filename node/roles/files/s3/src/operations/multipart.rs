@@ -15,7 +15,7 @@ use crate::{attributes, checksum, conditions};
 
 pub async fn create(call: Call<'_>) -> Result<Response> {
     let mut attributes = attributes::from_headers(&call.request.headers)?;
-    acl::record(call.config, call.request.header(acl::HEADER), &mut attributes);
+    acl::record(call.request.header(acl::HEADER), &mut attributes);
     let upload = call.bucket().create_upload(call.key, attributes).await?;
     let mut document = Document::new("InitiateMultipartUploadResult");
     document.text("Bucket", &call.config.name).text("Key", call.key).text("UploadId", &upload.id);

@@ -15,7 +15,7 @@ use crate::{attributes, conditions};
 
 pub async fn put(call: Call<'_>, body: &mut RequestBody) -> Result<Response> {
     let mut attributes = attributes::from_headers(&call.request.headers)?;
-    acl::record(call.config, call.request.header(acl::HEADER), &mut attributes);
+    acl::record(call.request.header(acl::HEADER), &mut attributes);
     let condition = conditions::of_write(call.request)?;
     let (content, checksum) = call.payload(body)?.stage(call.bucket()).await?;
     attributes::add_checksum(&mut attributes, &content, checksum.as_ref());
