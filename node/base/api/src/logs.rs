@@ -133,8 +133,6 @@ pub struct LogGap {
 pub enum GapReason {
     /// The node is down, or did not respond in time.
     Unreachable,
-    /// The node runs a version that cannot search.
-    OlderNode,
     /// The node no longer has a part of the time range.
     Rotated,
     /// More lines match than the limit allows.

@@ -467,59 +467,6 @@ impl NodeSoftState {
             blockers: Vec::new(),
         }
     }
-
-    /// Leaves out what a program that knows no newer format than this one would not
-    /// understand: it refuses the whole record for one unknown name.
-    pub fn limit_to(&mut self, format: u32) {
-        let known = |role: Role| role.format() <= format;
-        self.broken_roles.retain(|(role, _)| known(*role));
-        self.serving.retain(|role| known(*role));
-        self.role_cpu.retain(|cpu| cpu.role.is_none_or(known));
-        for actor in &mut self.actors {
-            actor.role = actor.role.filter(|role| known(*role));
-        }
-        if format < crate::probation::FORMAT {
-            self.instances.iter_mut().for_each(|instance| instance.probation = None);
-        }
-        if format < crate::page::FORMAT {
-            self.instances.iter_mut().for_each(|instance| instance.page = None);
-        }
-        if format < 21 {
-            self.floating.clear();
-            self.blockers.clear();
-            self.lb_closes_late = false;
-        }
-        if format < 19 {
-            self.sessions.clear();
-        }
-        if format < 16 {
-            self.closed_ports.clear();
-            self.instances.iter_mut().for_each(|instance| instance.is_crash_looping = false);
-        }
-        if format < 15 {
-            self.instances.iter_mut().for_each(|instance| instance.average_usage = None);
-        }
-        if format < 2 {
-            self.queues.clear();
-            self.loads.clear();
-        }
-        if format < 4 {
-            self.postgres.clear();
-            self.postgres_servers.clear();
-            self.caches.clear();
-            self.purged = 0;
-        }
-        if format < 5 {
-            (self.proves, self.proves_names) = (0, 0);
-            self.shards.clear();
-        }
-        if format < 14 {
-            self.limits.clear();
-        }
-        if format < 17 {
-            self.limits.retain(|limit| limit.finding.is_none());
-        }
-    }
 }
 
 /// That of a cluster whose control group never lost its majority for good.

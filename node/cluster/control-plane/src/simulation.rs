@@ -322,7 +322,6 @@ impl World {
         }
         self.report_stores(&mut reports);
         for (id, mut report) in reports {
-            report.limit_to(self.machine.state.format);
             self.heard.soft.insert(id, report.into());
         }
         let removed: Vec<NodeId> = self.state().removed.keys().copied().collect();

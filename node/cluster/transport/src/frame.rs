@@ -165,7 +165,7 @@ pub fn parse_frames(bytes: &[u8], limit: usize) -> Result<Vec<Frame>, FrameError
 pub(crate) enum LinkClass {
     /// Lanes and datagrams.
     Main,
-    /// Control streams, and all streams of peers before [`DATA_PROTOCOL`].
+    /// Control streams, and data streams until their own connection is up.
     Bulk,
     /// Data streams, which only the dialer opens. Each begins with its tenant, a big-endian `u32`.
     Data(crate::data::Class),
@@ -173,8 +173,6 @@ pub(crate) enum LinkClass {
 
 /// The newest version of this protocol that we speak.
 pub(crate) const PROTOCOL: u32 = 3;
-/// The first version with data connections.
-pub(crate) const DATA_PROTOCOL: u32 = 2;
 /// The version of the previous release; see [`crate::MeshConfig::accepts_previous`].
 pub(crate) const PREVIOUS_PROTOCOL: u32 = PROTOCOL - 1;
 /// A greeting is at most this many bytes.

@@ -152,7 +152,6 @@ fn new_link(
         incarnation: hello.incarnation,
         generation: hello.generation,
         class,
-        protocol: hello.protocol,
         dialled,
     };
     Link::new(connection.clone(), facts, mesh.limits.queue_bytes)

@@ -33,8 +33,6 @@ pub(crate) struct Link {
     pub incarnation: Incarnation,
     pub generation: Generation,
     pub class: LinkClass,
-    /// The newest version that the peer supports.
-    pub protocol: u32,
     /// Whether we made it.
     pub dialled: bool,
     outboxes: [Outbox; 2],
@@ -47,8 +45,6 @@ pub(crate) struct LinkFacts {
     pub incarnation: Incarnation,
     pub generation: Generation,
     pub class: LinkClass,
-    /// The newest version that the peer supports.
-    pub protocol: u32,
     pub dialled: bool,
 }
 
@@ -65,7 +61,6 @@ impl Link {
             incarnation: facts.incarnation,
             generation: facts.generation,
             class: facts.class,
-            protocol: facts.protocol,
             dialled: facts.dialled,
             outboxes: [Outbox::new(queue_bytes), Outbox::new(queue_bytes)],
             closed: AtomicBool::new(false),

@@ -14,8 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeSoftState;
 
-/// The first format in which nodes send patches.
-pub const FORMAT: u32 = 15;
 /// A larger change is sent in several patches.
 const MAX_PATCH_BYTES: usize = 1 << 20;
 const MAX_STATE_BYTES: usize = 64 << 20;

@@ -14,8 +14,6 @@ pub type Hash = [u8; 32];
 pub const MAX_TOKENS: usize = 256;
 /// Bytes that one app's variables may take, sealed.
 pub const MAX_ENV_BYTES: usize = 256 << 10;
-/// The first cluster format that retains former variables, and masks secrets in log searches.
-pub const MASKING_FORMAT: u32 = 14;
 const MAX_FORMER_ENVS: usize = 256;
 const MAX_FORMER_ENV_BYTES: usize = 512 << 10;
 

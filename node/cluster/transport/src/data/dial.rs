@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Class, Registered, Traffic, Window, steering, threads};
 use crate::error::CallError;
-use crate::frame::{DATA_PROTOCOL, LinkClass};
+use crate::frame::LinkClass;
 use crate::handshake;
 use crate::link::Link;
 use crate::mesh::Inner;
@@ -88,26 +88,24 @@ pub(crate) async fn open(
         Some(link) => link,
         None => mesh.bulk_link(peer).await?,
     };
-    if known.protocol >= DATA_PROTOCOL {
-        let is_same_dc = known.identity.dc == mesh.me.dc;
-        let window = budgets.reserve_window(&mut lease, traffic, is_same_dc, &mesh.limits);
-        let runtime = threads::current_runtime();
-        let runtime = runtime.as_ref().unwrap_or_else(|| mesh.data.next_runtime());
-        let key = Key { thread: runtime.id(), class: traffic.class, window };
-        loop {
-            let mut dial = match try_open(mesh, peer, key, runtime) {
-                Ok((halves, connection)) => {
-                    lease.connection = Some(connection);
-                    let start = [&traffic.tenant.0.to_be_bytes(), &start[..]].concat();
-                    return MeshStream::start(halves, Some(lease), start.into()).await;
-                }
-                Err(dial) => dial,
-            };
-            let retry_until = dial.started + RETRY_WAIT + 4 * known.connection.rtt();
-            let until = if dial.is_retry { until.min(retry_until) } else { until };
-            if !matches!(timeout_at(until, dial.connected.changed()).await, Ok(Ok(()))) {
-                break;
+    let is_same_dc = known.identity.dc == mesh.me.dc;
+    let window = budgets.reserve_window(&mut lease, traffic, is_same_dc, &mesh.limits);
+    let runtime = threads::current_runtime();
+    let runtime = runtime.as_ref().unwrap_or_else(|| mesh.data.next_runtime());
+    let key = Key { thread: runtime.id(), class: traffic.class, window };
+    loop {
+        let mut dial = match try_open(mesh, peer, key, runtime) {
+            Ok((halves, connection)) => {
+                lease.connection = Some(connection);
+                let start = [&traffic.tenant.0.to_be_bytes(), &start[..]].concat();
+                return MeshStream::start(halves, Some(lease), start.into()).await;
             }
+            Err(dial) => dial,
+        };
+        let retry_until = dial.started + RETRY_WAIT + 4 * known.connection.rtt();
+        let until = if dial.is_retry { until.min(retry_until) } else { until };
+        if !matches!(timeout_at(until, dial.connected.changed()).await, Ok(Ok(()))) {
+            break;
         }
     }
     MeshStream::start(mesh.open_bi(peer).await?, Some(lease), start).await
@@ -140,8 +138,7 @@ fn spare_runtime(mesh: &Inner) -> &Handle {
 pub(crate) async fn keep_spare(mesh: Arc<Inner>, node: NodeId) {
     let runtime = spare_runtime(&mesh);
     let key = Key { thread: runtime.id(), class: Class::Http, window: Window::Large };
-    let is_ready =
-        |peer: &Arc<Peer>| peer.main_link().is_some_and(|it| it.protocol >= DATA_PROTOCOL);
+    let is_ready = |peer: &Arc<Peer>| peer.main_link().is_some();
     let hold = |it: &mut Connection| Some((Arc::clone(&it.link), Arc::clone(&it.streams)));
     let mut backoff = mesh.limits.backoff_max;
     loop {

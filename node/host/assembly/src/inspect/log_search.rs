@@ -6,7 +6,7 @@
 mod local;
 mod merge;
 mod peer;
-mod unfiltered;
+mod retained;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_api::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, RouteOrder, TrafficTop};
-use rung_control_plane::state::secrets::MASKING_FORMAT;
 use rung_logs::Filter;
 use rung_proto::{Code, Failure, NodeId, Role};
 use tokio::sync::mpsc;
@@ -26,8 +25,6 @@ use crate::node::kept_logs::keepers;
 
 pub(crate) use self::peer::serve;
 
-/// The first format whose nodes can search.
-const SINCE_FORMAT: u32 = 12;
 /// For reading the files of one node, and for the past lines of all nodes.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(6);
 const MERGE_TIMEOUT: Duration = Duration::from_secs(9);
@@ -44,14 +41,12 @@ struct Search {
 }
 
 impl Search {
-    async fn compile(node: &Node, mut wanted: LogSearch) -> Result<Self, Failure> {
+    async fn compile(node: &Node, wanted: LogSearch) -> Result<Self, Failure> {
         wanted.lines = wanted.lines.min(MAX_LINES);
         let mask = match wanted.app.as_deref().filter(|_| wanted.grep_masked) {
             Some(app) => Some(node.host.secret_mask(app).await?),
             None => None,
         };
-        // Older nodes would reject the search.
-        wanted.grep_masked &= node.host.control.state().format >= MASKING_FORMAT;
         let compiled = tokio::task::spawn_blocking(move || {
             let filter = Filter::new(&wanted).map_err(|error| {
                 let failure = Failure::new(Code::Usage, error.to_string());
@@ -128,7 +123,6 @@ impl Sink {
 enum Origin {
     Local,
     Peer,
-    OlderPeer,
     /// The node is down. Another one may have retained its last lines.
     Retained(Option<NodeId>),
 }
@@ -209,14 +203,13 @@ pub(crate) async fn top(
 
 fn origins(node: &Node, wanted: &LogSearch) -> Vec<(NodeId, String, Origin)> {
     let host = &node.host;
-    let (state, soft) = (host.control.state(), host.soft.all());
+    let state = host.control.state();
     let mut alive: BTreeSet<NodeId> = host.membership.view().active().map(|it| it.node).collect();
     alive.insert(host.id);
-    let origin = |id: NodeId| match soft.get(&id).map_or(state.format, |soft| soft.format) {
+    let origin = |id: NodeId| match id {
         _ if id == host.id => Origin::Local,
         _ if !alive.contains(&id) => Origin::Retained(keepers(id, &alive).next()),
-        SINCE_FORMAT.. => Origin::Peer,
-        _ => Origin::OlderPeer,
+        _ => Origin::Peer,
     };
     let all: BTreeSet<NodeId> = state.nodes.keys().chain(&alive).copied().collect();
     let all = all.into_iter().map(|id| (id, state.node_name(id), origin(id)));
@@ -233,7 +226,6 @@ async fn read(
     match origin {
         Origin::Local => local::read(&node, &search, &sink).await,
         Origin::Peer => peer::read(&node.host, id, &search.wanted, &sink).await,
-        Origin::OlderPeer => unfiltered::read_older(&node, id, &search, &sink).await,
-        Origin::Retained(from) => unfiltered::read_retained(&node, id, from, &search, &sink).await,
+        Origin::Retained(from) => retained::read_retained(&node, id, from, &search, &sink).await,
     }
 }

@@ -55,7 +55,6 @@ pub fn register(running: &Node) -> Result<(), Failure> {
         let answer = node.host.membership.exchange(call.from.node, call.body).await;
         answer.map_err(|error| Failure::new(Code::Usage, error.to_string()).into())
     })?;
-    serve(running, service::SOFT_STATE, "soft-state", soft_state)?;
     serve(running, service::SOFT_STATE_PATCH, "soft-state-patch", soft_state_patch)?;
     let router = ActorRouter::new(node.incarnation);
     let routed = node.request_actors.route(&router);

@@ -29,8 +29,6 @@ pub mod service {
     pub const PROBE: u16 = 0;
     pub const RAFT: u16 = 1;
     pub const MEMBERSHIP: u16 = 2;
-    pub const SOFT_STATE: u16 = 3;
-    /// Replaces `SOFT_STATE` from format 15 on.
     pub const SOFT_STATE_PATCH: u16 = 33;
     pub const CONTROL_GROUP: u16 = 5;
     pub const FETCH_BUNDLE: u16 = 6;

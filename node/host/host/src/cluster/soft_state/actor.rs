@@ -87,22 +87,16 @@ impl Actor for SoftStateActor {
 
 impl SoftStateActor {
     fn follow_cluster(&mut self, cx: &Context<Message>) {
-        let (cluster, format) = (&self.cluster, self.cluster.control.state().format);
+        let cluster = &self.cluster;
         let view = cluster.membership.view();
-        let reformatted = self.encoder.format != format;
         self.pushers.retain(|(node, incarnation), pusher| {
             let member = view.members.get(node).filter(|member| member.state.is_active());
-            let keep = !reformatted && member.is_some_and(|it| it.incarnation == *incarnation);
+            let keep = member.is_some_and(|it| it.incarnation == *incarnation);
             if !keep {
                 pusher.abort();
             }
             keep
         });
-        if reformatted {
-            self.encoder = Arc::new(Encoder { format, latest: Mutex::default() });
-            // Peers ignore a version that they already have.
-            cluster.soft.mine.send_modify(|mine| mine.version += 1);
-        }
         for peer in view.active().filter(|member| member.node != cluster.id) {
             let encoder = Arc::clone(&self.encoder);
             let start =
@@ -134,8 +128,6 @@ impl SoftStateActor {
 /// Encodes each version once for all pushers.
 #[derive(Default)]
 struct Encoder {
-    /// The cluster's format, so that no peer rejects a field it does not know.
-    format: u32,
     latest: Mutex<Arc<Encoded>>,
 }
 
@@ -143,9 +135,7 @@ impl Encoder {
     fn encode(&self, state: &NodeSoftState) -> Arc<Encoded> {
         let mut latest = self.latest.lock();
         if latest.version < state.version {
-            let mut state = state.clone();
-            state.limit_to(self.format);
-            *latest = Arc::new(Encoded::new(&state));
+            *latest = Arc::new(Encoded::new(state));
         }
         Arc::clone(&latest)
     }
@@ -154,15 +144,11 @@ impl Encoder {
 async fn send(
     cluster: &Cluster,
     peer: NodeId,
-    format: u32,
     base: &Encoded,
     state: &Encoded,
 ) -> Result<(), CallError> {
     let call =
         |service, body: Bytes| cluster.mesh.call(peer, Lane::Control, service, body, PUSH_DEADLINE);
-    if format < patch::FORMAT {
-        return call(service::SOFT_STATE, state.bytes.clone()).await.map(drop);
-    }
     for patch in state.patches_from(base) {
         call(service::SOFT_STATE_PATCH, encoding::encode(&patch).into()).await?;
     }
@@ -181,7 +167,7 @@ async fn push(
     loop {
         let current = mine.borrow_and_update().clone();
         let state = encoder.encode(&current);
-        match send(&cluster, peer, encoder.format, &base, &state).await {
+        match send(&cluster, peer, &base, &state).await {
             Ok(()) => {
                 cluster.soft.acknowledged.send_modify(|acknowledged| {
                     acknowledged.insert(peer, (incarnation, state.version));

@@ -1,5 +1,4 @@
-//! Sources that cannot search, so that this node filters their last lines: older nodes, and the
-//! lines that are retained of a node that is down.
+//! The last lines of a node that is down, which another node has retained and this one filters.
 
 use std::sync::Arc;
 
@@ -11,26 +10,6 @@ use tokio::sync::mpsc;
 use super::{CHANNEL, Item, MAX_LINES, Search, Sink, Stopped};
 use crate::inspect::logs::{self, Piece};
 use crate::node::Node;
-
-pub(super) async fn read_older(
-    node: &Node,
-    peer: NodeId,
-    search: &Search,
-    sink: &Sink,
-) -> Result<(), Stopped> {
-    if search.wanted.requests {
-        let what = "runs an older version that cannot search its access log; upgrade it";
-        sink.gap(GapReason::OlderNode, None, what).await?;
-        return end_without_live_lines(search, sink).await;
-    }
-    if search.has_conditions() {
-        let what =
-            format!("runs an older version, so at most its last {MAX_LINES} lines were searched");
-        sink.gap(GapReason::OlderNode, None, &what).await?;
-    }
-    let request = LogRequest { follow: search.wanted.follow, ..request(search) };
-    relay(node, peer, request, search, sink).await
-}
 
 pub(super) async fn read_retained(
     node: &Node,
