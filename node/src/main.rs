@@ -68,10 +68,6 @@ async fn roles(
     ])
 }
 
-/// The first cluster format in which every node supports adaptive elections.
-const ADAPTIVE_ELECTIONS_SINCE: u32 = 8;
-/// The first cluster format in which every node accepts shared heartbeats.
-const SHARED_HEARTBEATS_SINCE: u32 = 15;
 /// What stopping in order may take before the process ends anyway.
 const STOP: Duration = Duration::from_secs(25);
 /// The libraries below say much about nothing, and strangers can make the DNS
@@ -277,10 +273,8 @@ async fn start(
     let budget = budget::start(&host);
     let heap = heap::spec(&host);
     let upgrades = Upgrades::open(&host, process.clone()).await;
-    let state = host.control.watch_state();
-    host.consensus.adapt_elections(move || state.borrow().format >= ADAPTIVE_ELECTIONS_SINCE);
-    let (state, period) = (host.control.watch_state(), host.settings.timing().shared_heartbeat());
-    host.consensus.allow_sleep(period, move || state.borrow().format >= SHARED_HEARTBEATS_SINCE);
+    host.consensus.adapt_elections();
+    host.consensus.allow_sleep(host.settings.timing().shared_heartbeat());
     rung_storage::allow_read_leases(&host);
     let backups = Backups::new(&host)?;
     let storage = Storage::start(&host, &backups)?;

@@ -74,9 +74,7 @@ impl BaseNode {
             dir: dir.join("groups"),
             disk: Arc::new(RealDisk),
             wal: wal.clone(),
-            network: Arc::new(
-                MeshNetwork::new(mesh.clone(), RAFT_SERVICE).with_query_streams(|| true),
-            ),
+            network: Arc::new(MeshNetwork::new(mesh.clone(), RAFT_SERVICE)),
         };
         let consensus = services.consensus.get_or_init(|| Consensus::start(config)).clone();
         Self { id, mesh, wal, consensus, services }

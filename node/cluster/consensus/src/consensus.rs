@@ -21,7 +21,6 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::GroupConfig;
-use crate::election_timer::IsEnabled;
 use crate::error::{OpenError, Refusal};
 use crate::group::Group;
 use crate::lease::LeaseConfig;
@@ -64,7 +63,7 @@ struct Inner {
     groups: Mutex<BTreeMap<GroupId, Slot>>,
     writers: Arc<Semaphore>,
     receivers: Semaphore,
-    adaptive: OnceLock<IsEnabled>,
+    adaptive: OnceLock<()>,
     leases: OnceLock<LeaseConfig>,
     is_verified_by: OnceLock<IsVerifiedBy>,
     /// Counts the calls of [`Consensus::distrust_logs`].
@@ -135,12 +134,8 @@ impl Consensus {
     /// Makes the groups that are opened from now on extend their election timeouts under
     /// overload and after repeated elections. Report exited leaders with
     /// [`Group::suspect_leader`], which is never delayed.
-    ///
-    /// `is_enabled` must be false while any voter may run a version without adaptive elections:
-    /// such a leader cannot ask to be replaced when it receives nothing.
-    pub fn adapt_elections(&self, is_enabled: impl Fn() -> bool + Send + Sync + 'static) {
-        let is_enabled: IsEnabled = Arc::new(is_enabled);
-        self.0.adaptive.get_or_init(|| is_enabled);
+    pub fn adapt_elections(&self) {
+        self.0.adaptive.get_or_init(|| ());
     }
 
     /// Lets the groups that are opened from now on use read leases; see [`Group::leased_barrier`].
@@ -150,17 +145,11 @@ impl Consensus {
 
     /// Lets groups with adaptive elections sleep. They share one heartbeat to each peer every
     /// `period`, which must be less than half of their election timeout.
-    ///
-    /// `is_enabled` must be false while any node may run a version without shared heartbeats.
-    pub fn allow_sleep(
-        &self,
-        period: Duration,
-        is_enabled: impl Fn() -> bool + Send + Sync + 'static,
-    ) {
+    pub fn allow_sleep(&self, period: Duration) {
         if self.0.heartbeats.set(HeartbeatReceiver::default()).is_ok() {
             let inner = Arc::downgrade(&self.0);
             let node = move || inner.upgrade().map(Self);
-            tokio::spawn(HeartbeatSender::default().run(node, period, Arc::new(is_enabled)));
+            tokio::spawn(HeartbeatSender::default().run(node, period));
         }
     }
 

@@ -91,11 +91,6 @@ impl Contacts {
         self.state.lock()
     }
 
-    /// Whether all nodes understand the messages that came with leases.
-    pub(crate) fn has_lease_protocol(&self) -> bool {
-        self.leases.as_ref().is_some_and(|leases| (leases.is_enabled)())
-    }
-
     pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
         self.state().peers.get(&node).and_then(|it| it.round_trip).unwrap_or_default()
     }

@@ -98,24 +98,16 @@ impl ElectionTimer {
     }
 }
 
-/// Whether timeouts may currently be extended.
-pub(crate) type IsEnabled = Arc<dyn Fn() -> bool + Send + Sync>;
-
 /// An [`ElectionTimer`] and its clock, shared by the tasks of a group.
 #[derive(Clone)]
 pub(crate) struct SharedTimer {
-    pub(crate) is_enabled: IsEnabled,
     timer: Arc<Mutex<ElectionTimer>>,
     started: Instant,
 }
 
 impl SharedTimer {
-    pub(crate) fn new(election: (Duration, Duration), is_enabled: IsEnabled) -> Self {
-        Self {
-            is_enabled,
-            timer: Arc::new(Mutex::new(ElectionTimer::new(election))),
-            started: Instant::now(),
-        }
+    pub(crate) fn new(election: (Duration, Duration)) -> Self {
+        Self { timer: Arc::new(Mutex::new(ElectionTimer::new(election))), started: Instant::now() }
     }
 
     /// Calls `action` with the timer and the current time.

@@ -24,8 +24,6 @@ pub struct LeaseConfig {
     pub usable_percent: u32,
     /// The leader's clock. It must be monotonic, and advance while the machine is suspended.
     pub clock: Arc<dyn Fn() -> Duration + Send + Sync>,
-    /// Must be false while any node may run a version without leases.
-    pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl LeaseConfig {
@@ -36,14 +34,12 @@ impl LeaseConfig {
             max: Duration::from_millis(500),
             usable_percent: 90,
             clock: Arc::new(clock),
-            is_enabled: Arc::new(|| true),
         }
     }
 
     /// The promise to request from a voter at this distance.
     pub(crate) fn duration(&self, round_trip: Duration) -> Option<Duration> {
-        let base = self.base.filter(|_| (self.is_enabled)())?;
-        Some((base + round_trip * ROUND_TRIPS).min(self.max))
+        Some((self.base? + round_trip * ROUND_TRIPS).min(self.max))
     }
 }
 

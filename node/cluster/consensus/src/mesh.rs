@@ -1,6 +1,5 @@
 //! The mesh as the network of groups.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +9,6 @@ use rung_transport::{CallError, CallRefusal, Lane, Mesh, MeshStream, StreamKind,
 use tokio::time::{Instant, timeout};
 
 use crate::consensus::Consensus;
-use crate::election_timer::IsEnabled;
 use crate::error::Refusal;
 use crate::network::{ByteStream, Network, NetworkError};
 use crate::peer::MAX_STREAM_ANSWER;
@@ -30,23 +28,15 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct MeshNetwork {
     mesh: Mesh,
     service: u16,
-    has_query_streams: IsEnabled,
 }
 
 impl MeshNetwork {
     /// Calls `service` of the other nodes. Their call handlers must pass the
     /// bodies of that service to [`crate::Consensus::handle`] in the order of
     /// their arrival, and their stream handlers [`SNAPSHOT_STREAM`] to
-    /// [`crate::Consensus::serve_stream`].
+    /// [`crate::Consensus::serve_stream`] and [`QUERY_STREAM`] to [`Self::serve_query`].
     pub fn new(mesh: Mesh, service: u16) -> Self {
-        Self { mesh, service, has_query_streams: Arc::new(|| false) }
-    }
-
-    /// Lets data threads send queries on their own connections, so that no core runtime wakes.
-    /// `is_enabled` must be false unless all nodes pass [`QUERY_STREAM`] to [`Self::serve_query`].
-    #[must_use]
-    pub fn with_query_streams(self, is_enabled: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self { has_query_streams: Arc::new(is_enabled), ..self }
+        Self { mesh, service }
     }
 
     /// Responds on the current runtime. A refusal ends the stream without a response.
@@ -123,7 +113,7 @@ impl Network for MeshNetwork {
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>> {
-        if !rung_transport::is_data_thread() || !(self.has_query_streams)() {
+        if !rung_transport::is_data_thread() {
             return self.call(to, body, deadline);
         }
         let (network, until) = (self.clone(), Instant::now() + deadline);

@@ -357,7 +357,7 @@ impl Peer {
     /// How long a commit waits for the next entries, if a one-way message announces it then.
     fn commit_delay(&self) -> Option<Duration> {
         let contacts = &self.peers.contacts;
-        let delay = self.peers.commit_delay.filter(|_| contacts.has_lease_protocol())?;
+        let delay = self.peers.commit_delay?;
         Some(if contacts.round_trip(self.to) < NEARBY { delay } else { HELD })
     }
 

@@ -223,7 +223,7 @@ impl Group {
     ) -> Result<u64, ReadError> {
         let (peers, deadline) = (&self.0.peers, until.saturating_duration_since(Instant::now()));
         let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
-        let request = if proof != Proof::Quorum && peers.contacts.has_lease_protocol() {
+        let request = if proof != Proof::Quorum {
             // An abstaining replica may have forgotten a vote.
             let term = (!self.abstains()).then(|| self.0.log.newest_vote_term());
             Request::LastCommit { deadline_ms, term, leased: proof == Proof::Lease }

@@ -20,7 +20,6 @@ use tokio::time::Instant;
 
 use crate::consensus::Consensus;
 use crate::contacts::Stamp;
-use crate::election_timer::IsEnabled;
 use crate::group::Group;
 use crate::message::{Answer, Request};
 use crate::runtime::Runtime;
@@ -95,12 +94,7 @@ pub(crate) struct HeartbeatSender {
 
 impl HeartbeatSender {
     /// Runs until `node` returns `None`.
-    pub(crate) async fn run(
-        mut self,
-        node: impl Fn() -> Option<Consensus>,
-        period: Duration,
-        is_enabled: IsEnabled,
-    ) {
+    pub(crate) async fn run(mut self, node: impl Fn() -> Option<Consensus>, period: Duration) {
         let mut due = Instant::now();
         loop {
             let response = tokio::select! {
@@ -115,17 +109,16 @@ impl HeartbeatSender {
             }
             let now = Instant::now();
             let stall = Some(now - due).filter(|late| *late > period).unwrap_or_default();
-            self.sweep(&consensus.groups(), now, stall, is_enabled());
+            self.sweep(&consensus.groups(), now, stall);
             due = rung_sched::tick_within(period);
         }
     }
 
-    fn sweep(&mut self, groups: &[Group], now: Instant, stall: Duration, is_enabled: bool) {
+    fn sweep(&mut self, groups: &[Group], now: Instant, stall: Duration) {
         let mut lists: BTreeMap<NodeId, (&Group, GroupList)> = BTreeMap::new();
         for group in groups {
             let inner = &*group.0;
-            let sleep_after =
-                inner.config.sleep_after.filter(|_| is_enabled && inner.timer.is_some());
+            let sleep_after = inner.config.sleep_after.filter(|_| inner.timer.is_some());
             let last = group.update_sleep(now, stall, sleep_after);
             let Some(Position { term, index }) = last else { continue };
             let status = inner.status.borrow();

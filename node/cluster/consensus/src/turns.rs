@@ -190,7 +190,7 @@ impl Turns {
 
     /// How long the election timer forbids a campaign. `late` is how late this task woke.
     fn hold(&self, status: &GroupStatus, late: Duration) -> Duration {
-        let Some(timer) = self.timer.as_ref().filter(|timer| (timer.is_enabled)()) else {
+        let Some(timer) = &self.timer else {
             return Duration::ZERO;
         };
         timer.with(|timer, now| {

@@ -1,20 +1,16 @@
 //! Connects the stores' read leases to the node's clock, settings and cluster format.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rung_consensus::LeaseConfig;
-use rung_control_plane::state::formats::CURRENT_READS_FORMAT;
 use rung_host::Host;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Must be called before any store is opened.
 pub fn allow_read_leases(host: &Host) {
     let config = LeaseConfig::new(host.settings.timing().shared_heartbeat(), time_since_boot);
-    let state = host.control.watch_state();
     host.consensus.allow_leases(LeaseConfig {
         base: config.base.filter(|_| host.settings.read_leases != Some(false)),
-        is_enabled: Arc::new(move || state.borrow().format >= CURRENT_READS_FORMAT),
         ..config
     });
 }

@@ -52,7 +52,7 @@ impl Consensus {
     ) -> Result<Group, OpenError> {
         let id = config.group;
         let reversions = self.0.reversions.load(Ordering::SeqCst);
-        let adaptive = self.0.adaptive.get().cloned();
+        let adaptive = self.0.adaptive.get().copied();
         let mut raft_config =
             config.to_raft().map_err(|what| OpenError::Config { group: id, what })?;
         if adaptive.is_some() {
@@ -138,7 +138,7 @@ impl Consensus {
             sleep.clone(),
             config.heartbeat,
         ));
-        let timer = adaptive.map(|is_enabled| SharedTimer::new(config.election, is_enabled));
+        let timer = adaptive.map(|()| SharedTimer::new(config.election));
         let turns = Turns::new(shared.node, &config, returning.clone(), timer.clone());
         tokio::spawn(turns.run(raft.clone(), status.clone(), sleep.clone()));
         if timer.is_some() {

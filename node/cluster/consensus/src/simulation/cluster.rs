@@ -201,8 +201,8 @@ impl Cluster {
             network: Arc::new(self.links.link(id, number)),
         });
         if self.is_adaptive.load(Ordering::Relaxed) {
-            consensus.adapt_elections(|| true);
-            consensus.allow_sleep(self.config.heartbeat, || true);
+            consensus.adapt_elections();
+            consensus.allow_sleep(self.config.heartbeat);
         }
         let started = tokio::time::Instant::now();
         consensus.allow_leases(crate::LeaseConfig::new(self.config.heartbeat, move || {

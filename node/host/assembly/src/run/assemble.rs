@@ -6,7 +6,6 @@ use futures_util::future::BoxFuture;
 use rand::RngExt;
 use rung_consensus::{Consensus, ConsensusConfig, MeshNetwork};
 use rung_control_plane::State;
-use rung_control_plane::state::formats::QUERY_STREAMS_FORMAT;
 use rung_host::cluster::bundles::Bundles;
 use rung_host::cluster::control::{Control, Generations};
 use rung_host::cluster::control_machine::Published;
@@ -198,9 +197,7 @@ async fn assemble(start: &Start, data: Arc<DataDir>) -> Result<(Arc<Host>, Openi
     let limits = NodeLimits::new(beginning.settings.limits);
     let MeshParts { mesh, services, streams, membership, membership_actor } =
         start_mesh(&beginning, &data, incarnation, &published, generation, &limits, &cell)?;
-    let state = published.state.subscribe();
-    let network = MeshNetwork::new(mesh.clone(), service::RAFT)
-        .with_query_streams(move || state.borrow().format >= QUERY_STREAMS_FORMAT);
+    let network = MeshNetwork::new(mesh.clone(), service::RAFT);
     let consensus = Consensus::start(ConsensusConfig {
         node: beginning.node,
         generation,

@@ -197,8 +197,8 @@ impl Cluster {
             network: Arc::new(Link { links: Arc::clone(&self.links), from: id(node) }),
         });
         if let GroupConfig { sleep_after: Some(_), heartbeat, .. } = self.config(node).group {
-            consensus.adapt_elections(|| true);
-            consensus.allow_sleep(heartbeat, || true);
+            consensus.adapt_elections();
+            consensus.allow_sleep(heartbeat);
         }
         self.links.nodes.lock().unwrap().insert(id(node), consensus.clone());
         let shard = Shard::open(self.config(node), &consensus, first).await?;

@@ -110,8 +110,8 @@ impl Node {
         });
         consensus.allow_leases(self.leases());
         if self.sleeps {
-            consensus.adapt_elections(|| true);
-            consensus.allow_sleep(HEARTBEAT, || true);
+            consensus.adapt_elections();
+            consensus.allow_sleep(HEARTBEAT);
         }
         // From here on the node hears the others, as it does while a real one starts.
         links.plug(self.id, self.lives, consensus.clone());
