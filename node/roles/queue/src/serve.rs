@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -33,8 +32,6 @@ use crate::window::Fill;
 
 /// A write that takes longer has an unknown outcome.
 const WRITE: Duration = Duration::from_secs(30);
-/// How long a write waits behind a restore.
-const RESTORE: Duration = Duration::from_secs(3600);
 const READ: Duration = Duration::from_secs(10);
 /// Writes that are under way at once.
 const IN_FLIGHT: usize = 3;
@@ -88,13 +85,10 @@ pub(crate) async fn lead(
         return Ok(());
     }
     let (events, heard) = mpsc::channel(64);
-    let replacements = shard.replacements();
-    let mut replaced = replacements.clone();
     let mut leader = Leader::new(epoch, load(shard).await?, Arc::clone(&config.format));
     let listeners = TaskSet::new();
     let mut led = Led {
         shard,
-        replacements,
         config,
         events,
         heard,
@@ -109,35 +103,16 @@ pub(crate) async fn lead(
     let done = tokio::select! {
         done = led.run(&mut leader, status, tenant) => done,
         _ = state.wait_for(|state| *state != CopyState::Primary { epoch }) => Ok(()),
-        _ = replaced.changed() => Ok(()),
     };
     let primary = shard.group().status().borrow().leader;
     for session in leader.sessions.values_mut() {
         session.say(FromBroker::NotLeader { leader: primary });
     }
-    let reserved = leader.reserved;
-    drop(leader);
-    if led.replacements.has_changed().unwrap_or(false) {
-        status.send_replace(BrokerStatus::default());
-        skip_sequences(shard, reserved).await?;
-    }
     done
-}
-
-/// After a restore, clients still hold jobs of the previous contents. A new job must not get the
-/// number of one of those, or a late acknowledgment would delete it.
-async fn skip_sequences(shard: &Shard, next: u64) -> Result<(), ShardError> {
-    let work = move |executor: &mut Executor| match store::skip_to(executor.connection(), next) {
-        Ok(()) => Verdict::Keep(Ok(())),
-        Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
-    };
-    shard.write(RESTORE, &Cancel::new(), work).await?.0
 }
 
 struct Led<'a> {
     shard: &'a Shard,
-    /// Has changed if the store was restored during this term.
-    replacements: watch::Receiver<u64>,
     config: &'a BrokerConfig,
     events: mpsc::Sender<Event>,
     heard: mpsc::Receiver<Event>,
@@ -162,11 +137,12 @@ impl Led<'_> {
         self.serve(leader, status, &mut tenant).await?;
         let mut batch = leader.take_batch();
         let ops = Arc::new(std::mem::take(&mut batch.ops));
-        leader.settled(batch, &ops, self.write(Arc::clone(&ops)).await?);
+        leader.settled(batch, &ops, write(self.shard.clone(), Arc::clone(&ops)).await?);
         let encoded = leader.snapshot().map(|it| rmp_serde::to_vec_named(&it)).transpose();
         let encoded = encoded.map_err(|error| ShardError::Failed(error.to_string()))?;
         for part in encoded.unwrap_or_default().chunks(SNAPSHOT_PART_BYTES) {
-            self.write(Arc::new(vec![Op::SaveMemory(Bytes::copy_from_slice(part))])).await?;
+            write(self.shard.clone(), Arc::new(vec![Op::SaveMemory(Bytes::copy_from_slice(part))]))
+                .await?;
         }
         let mut ended = pin!(tenant.leave());
         loop {
@@ -178,14 +154,6 @@ impl Led<'_> {
                 },
             }
         }
-    }
-
-    fn write(
-        &self,
-        ops: Arc<Vec<Op>>,
-    ) -> impl Future<Output = Result<Outcome, ShardError>> + use<> {
-        let format = self.config.format.load(Ordering::Relaxed);
-        write(self.shard.clone(), self.replacements.clone(), ops, format)
     }
 
     /// Returns `Ok` when the tenant is evicted and no write is in flight.
@@ -209,7 +177,7 @@ impl Led<'_> {
             if writes.len() < IN_FLIGHT && !leader.batch.is_empty() {
                 let mut batch = leader.take_batch();
                 let ops = Arc::new(std::mem::take(&mut batch.ops));
-                writes.push_back(self.write(Arc::clone(&ops)));
+                writes.push_back(write(self.shard.clone(), Arc::clone(&ops)));
                 written.push_back((batch, ops));
             }
             let has_room = leader.batch.ops.len() < BATCH && leader.batch.bytes < BATCH_BYTES;
@@ -324,24 +292,15 @@ async fn load(shard: &Shard) -> Result<Loaded, ShardError> {
     shard.write(WRITE, &Cancel::new(), work).await?.0
 }
 
-async fn write(
-    shard: Shard,
-    replacements: watch::Receiver<u64>,
-    ops: Arc<Vec<Op>>,
-    format: u32,
-) -> Result<Outcome, ShardError> {
+async fn write(shard: Shard, ops: Arc<Vec<Op>>) -> Result<Outcome, ShardError> {
     if ops.is_empty() {
         return Ok(Outcome::default());
     }
     let length = if ops.len() <= FEW { Length::Short } else { Length::Long };
-    let work = move |executor: &mut Executor| {
-        if replacements.has_changed().unwrap_or(true) {
-            return Verdict::Undo(Err(ShardError::Failed("the store was restored".to_owned())));
-        }
-        match store::execute_all(executor.connection(), &ops, format) {
-            Ok(outcome) => Verdict::Keep(Ok(outcome)),
-            Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
-        }
+    let work = move |executor: &mut Executor| match store::execute_all(executor.connection(), &ops)
+    {
+        Ok(outcome) => Verdict::Keep(Ok(outcome)),
+        Err(error) => Verdict::Undo(Err(ShardError::Failed(error.to_string()))),
     };
     shard.write_short(WRITE, &Cancel::new(), move |_| length, work).await?.0
 }

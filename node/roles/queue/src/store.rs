@@ -231,12 +231,6 @@ fn take_memory(connection: &Connection) -> Result<Vec<u8>> {
     Ok(parts.concat())
 }
 
-/// Marks all job numbers below `next` as taken.
-pub(crate) fn skip_to(connection: &Connection, next: u64) -> Result<()> {
-    connection.execute_batch(TABLES)?;
-    execute(connection, "UPDATE sequence SET next = max(next, ?1)", [next.cast_signed()]).map(drop)
-}
-
 fn record<T: DeserializeOwned>(row: &Row<'_>, column: usize) -> Result<T> {
     let bytes = row.get_ref(column)?.as_blob()?;
     let invalid = |error| {

@@ -105,15 +105,14 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Returns when the shard has another primary or was restored, or the term must end.
+    /// Returns when the shard has another primary , or the term must end.
     pub async fn run(&mut self) -> Result<(), ReplicaError> {
         let shard = self.replica.shard();
-        let (mut state, mut replacements) = (shard.state(), shard.replacements());
+        let mut state = shard.state();
         let mut tend = std::pin::pin!(next_tend(true));
         while !self.is_ending && state.borrow_and_update().is_primary() {
             tokio::select! {
                 biased;
-                Ok(()) = replacements.changed() => break,
                 Ok(()) = state.changed() => continue,
                 () = &mut tend => tend.set(next_tend(self.tend())),
                 result = self.writer.finish() => {

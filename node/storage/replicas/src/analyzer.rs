@@ -13,9 +13,6 @@ use rung_sql::statistics::{self, Drift, TableStatistics};
 use rung_sql::{Executor, RelationKind, SqlError};
 use tokio::time::Instant;
 
-/// The cluster format of automatic statistics and hidden columns.
-pub const FORMAT: u32 = 20;
-
 /// The pause after a pass is this multiple of the time that it spent sampling, within the bounds.
 const PAUSE_FACTOR: u32 = 100;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
@@ -42,9 +39,9 @@ struct Analyzer {
 /// What one pass hands to the next.
 #[derive(Default)]
 struct Progress {
-    /// The epoch, the number of restores, the catalog's version, and whether statistics exist.
+    /// The epoch,  the catalog's version, and whether statistics exist.
     /// All tables are due when one of them changes.
-    basis: (u64, u64, u64, bool),
+    basis: (u64, u64, bool),
     /// By table: the writer's count of changed rows at the last sample, and the table's rows.
     sampled: HashMap<String, (u64, u64)>,
     /// The shard's position at the last pass.
@@ -93,7 +90,7 @@ impl Progress {
         }
         let changes =
             shard.write_in_background(TIMEOUT, |it| Ok(it.connection().total_changes())).await?;
-        let basis = (position.epoch, *shard.replacements().borrow(), catalog.version, exist);
+        let basis = (position.epoch, catalog.version, exist);
         if std::mem::replace(&mut self.basis, basis) != basis {
             self.has_tried_upgrade = false;
             self.sampled.clear();

@@ -9,28 +9,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use rung_api::BackupDone;
 use rung_api::soft::CopyState;
-use rung_api::{BackupDone, RestoreDone};
 use rung_control_plane::State;
 use rung_control_plane::queries::databases::copies;
-use rung_control_plane::state::Scheduling;
 use rung_proto::{Code, Failure, GroupId, NodeId};
-use rung_shard::{Cancel, ReadLevel, Shard, ShardError};
-use rung_sql::Executor;
+use rung_shard::{ReadLevel, Shard};
 use rung_sql::sharding::{JoinError, join_shards};
 use rung_system::durable;
-use rusqlite::Connection;
-use rusqlite::backup::{Backup, StepResult};
 
-use crate::offsite::disk_failure;
 use crate::replicas::Storage;
-use crate::restore::image;
 use crate::work::{ScratchDir, blocking};
 
 pub const BACKUPS: &str = "backups";
-/// Pages that are copied before others may have their turn: 16 MiB.
-const STEP_PAGES: i32 = 4096;
-const MAX_RETRIES: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often the shards are read before a backup fails because they do not fit together.
 const MAX_JOINS: u32 = 10;
@@ -178,8 +169,7 @@ fn source(storage: &Storage, database: &str, number: u32) -> Option<NodeId> {
     let shard = state.database(database)?.shards.get(&number)?;
     let serves = copies(shard, &state).contains(&me)
         && view.copy(me, shard.group).is_some_and(|it| it.state == CopyState::Serving);
-    // Older nodes do not export single shards.
-    if serves || state.format < Scheduling::FORMAT {
+    if serves {
         return Some(me);
     }
     view.primary(shard.group).map(|(node, _)| node)
@@ -267,93 +257,4 @@ async fn write_shards(
         tracing::info!(database, reason = %error, "retrying a backup");
         tokio::time::sleep(RETRY_DELAY).await;
     }
-}
-
-fn copy(from: &Connection, to: &mut Connection) -> rusqlite::Result<()> {
-    let backup = Backup::new(from, to)?;
-    loop {
-        match backup.step(STEP_PAGES)? {
-            StepResult::Done => return Ok(()),
-            // Both are ours alone; whoever has them is about to let go.
-            StepResult::Busy | StepResult::Locked => {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Replaces a store with a checked scratch file in one transaction of its primary, which must be
-/// on this node. Databases need it only until all nodes know staged stores.
-pub(crate) async fn restore_in_transaction(
-    storage: &Storage,
-    database: &str,
-    path: PathBuf,
-) -> Result<RestoreDone, Failure> {
-    let shard = local_copy(storage, database, SHARD)?;
-    let last_shard = sharded::last_shard(storage, database)?;
-    let cancel = Cancel::new();
-    let attempt = || {
-        let path = path.clone();
-        shard.replace(PATIENCE, &cancel, move |executor| {
-            let mut prepared = prepare(executor, &path)?;
-            if last_shard > 0 {
-                sharded::prepare(&mut prepared.0, executor, last_shard)?;
-            }
-            let restored = copy(prepared.0.connection(), executor.connection_mut());
-            restored.map_err(|error| failed("the database was not restored", error))
-        })
-    };
-    let mut result = attempt().await;
-    for _ in 0..MAX_RETRIES {
-        // A busy primary may lose contact with its quorum for a moment. Nothing was changed then.
-        if !matches!(result, Err(ShardError::NoQuorum | ShardError::Lost)) {
-            break;
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-        result = attempt().await;
-    }
-    match result {
-        Ok((Ok(()), token)) => {
-            tracing::warn!(database, position = %token, "restored a database from a backup");
-            if last_shard > 0 {
-                sharded::wait_until_finished(&shard, database).await?;
-            }
-            Ok(RestoreDone { position: token.to_string(), from_archive: None })
-        }
-        Ok((Err(failure), _)) => Err(failure),
-        Err(ShardError::NotPrimary { primary }) => {
-            let state = storage.host.control.state();
-            let primary = primary.map_or("nobody".to_owned(), |primary| state.node_name(primary));
-            Err(Failure::new(Code::Precondition, "a restore must run on the primary")
-                .because(format!("the primary is {primary}"))
-                .next(format!(
-                    "run `ctl promote {}`, or run the command on the primary's node",
-                    storage.host.name()
-                )))
-        }
-        Err(ShardError::OutcomeUnknown) => {
-            Err(Failure::new(Code::OutcomeUnknown, "the outcome of the restore is unknown")
-                .next("check the data, then restore again if necessary"))
-        }
-        Err(error) => Err(failed("the database was not restored", error)),
-    }
-}
-
-/// A copy of the backup for one attempt, which is removed when it is closed.
-struct Prepared(Executor, #[allow(dead_code, reason = "keeps the file")] tempfile::TempPath);
-
-/// Copies a backup, and gives the copy a schema version that no session has cached.
-fn prepare(executor: &mut Executor, path: &Path) -> Result<Prepared, Failure> {
-    let copied = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path));
-    let copied = copied.map_err(disk_failure)?.into_temp_path();
-    std::fs::copy(path, &copied).map_err(disk_failure)?;
-    let backup = image::open(&copied)?;
-    let next = executor.catalog().map_or(0, |catalog| catalog.version) + 1;
-    let raised = backup.connection().execute(
-        "UPDATE _rung_meta SET value = max(value, ?1) + 1 WHERE key = 'version'",
-        [i64::try_from(next).unwrap_or(i64::MAX - 1)],
-    );
-    raised.map_err(|error| failed("the database was not restored", error))?;
-    Ok(Prepared(backup, copied))
 }

@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rung_api::RestoreDone;
-use rung_control_plane::state::StoreKind;
-use rung_pages::{Options, PAGE_BYTES, PageStore, PagesError, Position};
+use rung_pages::{Options, PageStore, PagesError, Position};
 use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ReadLevel};
 use tokio::runtime::Handle;
@@ -37,7 +36,7 @@ pub async fn restore(
     path: PathBuf,
 ) -> Result<RestoreDone, Failure> {
     local_shard(storage, database)?;
-    let (destination, scratch) = (Destination::new(storage, database), storage.spool_dir().await?);
+    let (destination, scratch) = (Destination::new(storage, database)?, storage.spool_dir().await?);
     let copy = scratch.path().join("0.db");
     destination.install(blocking(move || image::from_dump(&path, copy)).await?).await
 }
@@ -46,31 +45,27 @@ pub async fn restore(
 pub(crate) struct Destination<'a> {
     storage: &'a Storage,
     store: &'a str,
-    /// `None` if the store is restored in one transaction instead.
-    replacement: Option<Replacement>,
+    replacement: Replacement,
 }
 
 impl<'a> Destination<'a> {
-    pub fn new(storage: &'a Storage, store: &'a str) -> Self {
-        Self { storage, store, replacement: Replacement::new(storage, store) }
+    pub fn new(storage: &'a Storage, store: &'a str) -> Result<Self, Failure> {
+        Ok(Self { storage, store, replacement: Replacement::new(storage, store)? })
     }
 
-    pub fn for_step(storage: &'a Storage, store: &'a str) -> Self {
-        Self { storage, store, replacement: Replacement::for_step(storage, store) }
+    pub fn for_step(storage: &'a Storage, store: &'a str) -> Result<Self, Failure> {
+        Ok(Self { storage, store, replacement: Replacement::for_step(storage, store)? })
     }
 
     /// The shards that can be installed separately.
     pub fn shards(&self) -> BTreeSet<u32> {
-        self.replacement.iter().flat_map(|it| it.live().shards.keys()).copied().collect()
+        self.replacement.live().shards.keys().copied().collect()
     }
 
     /// Consumes the files of a checked image.
     pub async fn install(self, mut image: Image) -> Result<RestoreDone, Failure> {
         let (storage, database, shards) = (self.storage, self.store, self.shards());
-        let Some(mut replacement) = self.replacement else {
-            let file = blocking(move || fit_transaction(&image).map(|()| image.first)).await?;
-            return backup::restore_in_transaction(storage, database, file).await;
-        };
+        let mut replacement = self.replacement;
         let is_deferred = replacement.is_deferred();
         let is_sharded = !is_deferred && sharded::last_shard(storage, database)? > 0;
         let files = image.files().count();
@@ -121,36 +116,14 @@ impl<'a> Destination<'a> {
 }
 
 /// Does what [`Destination::install`] does with an image, but within the image's directory.
-pub(crate) async fn rehearse(
-    storage: &Storage,
-    kind: StoreKind,
-    mut image: Image,
-) -> Result<(), Failure> {
-    let is_staged = kind.is_staged(storage.host.control.state().format);
+pub(crate) async fn rehearse(mut image: Image) -> Result<(), Failure> {
     blocking(move || {
-        if !is_staged {
-            // The backup is intact, so the trial must not request another one.
-            return fit_transaction(&image).map_err(|mut failure| {
-                failure.code = Code::Precondition;
-                failure
-            });
-        }
         image.succeed(Counters::default(), &[0].into())?;
         let dir = image.first.with_extension("replica");
         adopt(&image.first, &dir, 1, 1)?;
         PageStore::open(&dir, Options::default()).map(drop).map_err(not_installed)
     })
     .await
-}
-
-fn fit_transaction(image: &Image) -> Result<(), Failure> {
-    let max_bytes = u64::from(Options::default().max_transaction_pages) * PAGE_BYTES as u64;
-    if image.bytes()? <= max_bytes {
-        return Ok(());
-    }
-    Err(Failure::new(Code::ArchiveUnusable, "the store is too large to restore")
-        .because(format!("it needs one transaction, which is limited to {} GiB", max_bytes >> 30))
-        .next("upgrade all nodes first"))
 }
 
 async fn live_counters(storage: &Storage, database: &str) -> Result<Counters, Failure> {

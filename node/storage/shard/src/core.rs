@@ -53,8 +53,6 @@ pub(crate) struct Core {
     pub scrubbed: Mutex<Scrubbed>,
     pub settled: watch::Sender<Token>,
     pub state: watch::Sender<CopyState>,
-    /// Counts the calls of [`crate::Shard::replace`].
-    pub replacements: watch::Sender<u64>,
     pub tenancy: Tenancy,
     pub readers: Arc<Readers>,
     pub outbox: Outbox,
@@ -164,7 +162,6 @@ impl Core {
             scrubbed: Mutex::default(),
             settled: watch::Sender::new(token_of(&config, &position)),
             state: watch::Sender::new(desk.state.clone()),
-            replacements: watch::Sender::new(0),
             tenancy: Tenancy::default(),
             desk: Mutex::new(desk),
             outbox: Outbox::default(),

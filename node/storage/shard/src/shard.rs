@@ -482,30 +482,6 @@ impl Shard {
         self.submit(Instant::now() + deadline, &Cancel::new(), kind, answer).await
     }
 
-    /// As [`Shard::alone`], for work that replaces all contents, such as a restore.
-    ///
-    /// # Errors
-    /// As [`Shard::alone`].
-    pub async fn replace<R: Send + 'static>(
-        &self,
-        deadline: Duration,
-        cancel: &Cancel,
-        work: impl FnOnce(&mut Executor) -> R + Send + 'static,
-    ) -> Result<(R, Token), ShardError> {
-        let replacements = self.0.core.replacements.clone();
-        let announced = move |executor: &mut Executor| {
-            replacements.send_modify(|count| *count += 1);
-            executor.replacing(work)
-        };
-        self.alone(deadline, cancel, announced).await
-    }
-
-    /// Changes on the primary when [`Shard::replace`] begins, before any later write executes.
-    /// State that was derived from the previous contents is invalid then.
-    pub fn replacements(&self) -> watch::Receiver<u64> {
-        self.0.core.replacements.subscribe()
-    }
-
     /// Has this copy refuse writes with [`ShardError::DiskFull`] while its disk still has
     /// some room, or no longer. For one that no other copy could take over from: with a
     /// disk that is full it could not even be read. Says whether that is news.

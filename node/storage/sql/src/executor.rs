@@ -163,25 +163,6 @@ impl Executor {
         &mut self.connection
     }
 
-    /// Runs `work`, which either replaces all contents with those of another catalog version or
-    /// changes nothing. After a replacement, sequences continue from their stored values.
-    pub fn replacing<R>(&mut self, work: impl FnOnce(&mut Executor) -> R) -> R {
-        let before = self.catalog().map(|catalog| catalog.version);
-        let result = work(self);
-        match (before, self.catalog()) {
-            (Ok(before), Ok(after)) if after.version == before => {}
-            // Transactions on older snapshots may still be taking values.
-            (Ok(before), Ok(after)) if after.version > before => {
-                self.system.given.discard_after(before);
-                for sequence in after.sequences.values() {
-                    self.system.given.begin_generation(sequence.oid.into(), after.version, true);
-                }
-            }
-            _ => self.system.given.forget(),
-        }
-        result
-    }
-
     /// The schema as the connection sees it now.
     pub fn catalog(&mut self) -> Result<Arc<Catalog>, SqlError> {
         if self.catalog_state.is_current(&self.connection) {

@@ -47,7 +47,7 @@ pub async fn restore(
     dir: PathBuf,
     at: ArchiveMoment,
 ) -> Result<RestoreReport, Failure> {
-    let replacement = rung_storage::Replacement::new(&replicas.storage, database);
+    let replacement = rung_storage::Replacement::new(&replicas.storage, database)?;
     let destination = Destination::new(replicas, database, replacement)?;
     let at_ms = match at {
         ArchiveMoment::Latest => None,

@@ -69,7 +69,7 @@ async fn restore(
     at: Option<u64>,
     database: &str,
 ) -> Result<u64, Failure> {
-    let replacement = rung_storage::Replacement::for_step(&replicas.storage, database);
+    let replacement = rung_storage::Replacement::for_step(&replicas.storage, database)?;
     let destination = Destination::new(replicas, database, replacement)?;
     if let Some(cut) = Cut::find(&folder, at).await.map_err(failure(NOT_RESTORED))? {
         let mut shards = Vec::new();

@@ -15,8 +15,7 @@ pub struct Destination {
     database: String,
     /// Its primary, which must be on this node unless the switch is deferred.
     pub live: Option<Home>,
-    /// `None` until all nodes know staged stores.
-    replacement: Option<Replacement>,
+    replacement: Replacement,
 }
 
 enum Prepared {
@@ -29,10 +28,10 @@ impl Destination {
     pub fn new(
         replicas: &Replicas,
         database: &str,
-        replacement: Option<Replacement>,
+        replacement: Replacement,
     ) -> Result<Self, Failure> {
         let live = match local_primary(replicas, database) {
-            Err(_) if replacement.as_ref().is_some_and(Replacement::is_deferred) => None,
+            Err(_) if replacement.is_deferred() => None,
             primary => Some(primary?.home),
         };
         Ok(Self { replicas: replicas.clone(), database: database.to_owned(), live, replacement })
@@ -46,15 +45,14 @@ impl Destination {
         let Self { replicas, database, live, replacement } = self;
         let host = replicas.host.clone();
         // A new store takes the version of its backup, unless an upgrade has selected one.
-        let takes_version = replacement.as_ref().is_some_and(|it| {
-            it.live().postgres.major.is_none()
-                && (it.is_deferred() || host.control.state().is_incomplete_restore(it.live()))
-        });
-        let has_citus = replacement.as_ref().is_some_and(|it| it.live().postgres.citus.is_some());
+        let record = replacement.live();
+        let takes_version = record.postgres.major.is_none()
+            && (replacement.is_deferred() || host.control.state().is_incomplete_restore(record));
+        let has_citus = record.postgres.citus.is_some();
         let logins = crate::roles::logins(&host, &database);
         let prepared = on_own_thread(Box::pin(async move {
             let mut replayed = replay.await?;
-            let is_deferred = replacement.as_ref().is_some_and(Replacement::is_deferred);
+            let is_deferred = replacement.is_deferred();
             let is_compatible = match &live {
                 Some(live) => replayed.is_compatible_with(live).await.map_err(local_failure)?,
                 None => true,
@@ -69,7 +67,7 @@ impl Destination {
                     }
                 }
             }
-            if let Some(replacement) = replacement.filter(|_| is_compatible || takes_version) {
+            if is_compatible || takes_version {
                 replayed.succeed(live.as_ref(), &database).await.map_err(local_failure)?;
                 replayed
                     .add_roles(live.as_ref(), &logins, &revocations)
@@ -106,8 +104,7 @@ impl Destination {
         cut: &Cut,
         shards: Vec<DataDirectory>,
     ) -> Result<(), Failure> {
-        let too_old = || failed(NOT_RESTORED, "some nodes run an older version");
-        let mut replacement = self.replacement.ok_or_else(too_old)?;
+        let mut replacement = self.replacement;
         let citus = Some(cut.citus.clone());
         replacement.set_layout(Layout { shards: cut.shards.keys().copied().collect(), citus });
         install(&self.replicas, replacement, shards).await

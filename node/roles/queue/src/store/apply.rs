@@ -9,13 +9,14 @@ use super::{Counts, Op, Outcome, SLICE, encode, execute, job, next_due, reserve,
 use crate::job::{Job, Sizes, place, places, priority_of, queue_of, sequence_of};
 use crate::link::Message;
 
-/// A leader of an earlier format does not read segments.
-const SEGMENTS_FORMAT: u32 = 13;
+/// Executes the operations in order.
+pub(crate) fn execute_all(connection: &Connection, ops: &[Op]) -> Result<Outcome> {
+    execute_with(JobWriter::new(connection), ops)
+}
 
-/// Executes the operations in order, and stores only what leaders of `format` can read.
-pub(crate) fn execute_all(connection: &Connection, ops: &[Op], format: u32) -> Result<Outcome> {
+pub(super) fn execute_with(mut jobs: JobWriter<'_>, ops: &[Op]) -> Result<Outcome> {
+    let connection = jobs.connection;
     let mut outcome = Outcome::default();
-    let mut jobs = JobWriter::new(connection, format >= SEGMENTS_FORMAT);
     let mut delays = false;
     for op in ops {
         delays |= matches!(op, Op::Delay { .. } | Op::Retry { .. } | Op::Due { .. });

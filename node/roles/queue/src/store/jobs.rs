@@ -25,7 +25,8 @@ const SELECT: &str = "SELECT at, expires, returns, repeated, key, exchange, rout
 /// Changes the jobs within one transaction, which must end with [`JobWriter::flush`].
 pub(super) struct JobWriter<'a> {
     pub connection: &'a Connection,
-    uses_segments: bool,
+    /// Larger jobs get a row.
+    pub max_segment_job_bytes: usize,
     /// New jobs that are not stored yet, by ascending sequence number.
     appended: Vec<(i64, Arc<Job>)>,
     /// Segments that may have unsaved removals, by their last place.
@@ -35,14 +36,20 @@ pub(super) struct JobWriter<'a> {
 }
 
 impl<'a> JobWriter<'a> {
-    pub fn new(connection: &'a Connection, uses_segments: bool) -> Self {
-        Self { connection, uses_segments, appended: Vec::new(), open: BTreeMap::new(), gap: 0..0 }
+    pub fn new(connection: &'a Connection) -> Self {
+        Self {
+            connection,
+            max_segment_job_bytes: MAX_SEGMENT_JOB_BYTES,
+            appended: Vec::new(),
+            open: BTreeMap::new(),
+            gap: 0..0,
+        }
     }
 
     /// Adds a job whose sequence number is higher than that of every stored one.
     pub fn append(&mut self, place: i64, job: &Arc<Job>) -> Result<()> {
         let is_plain = job.key.is_none() && job.returns == 0;
-        if self.uses_segments && is_plain && job.size() <= MAX_SEGMENT_JOB_BYTES {
+        if is_plain && job.size() <= self.max_segment_job_bytes {
             self.appended.push((place, Arc::clone(job)));
             return Ok(());
         }

@@ -1,12 +1,10 @@
 //! Compares the store with one that has a row for each job, as releases before format 13 wrote.
 
 use proptest::prelude::*;
-use rung_proto::format::FORMAT;
 
 use super::*;
 use crate::job::{LAST_STORED_QUEUE, LAST_WIDE_QUEUE, place, places};
 
-const ROWS_FORMAT: u32 = 7;
 const QUEUES: [u32; 3] = [1, LAST_WIDE_QUEUE, LAST_STORED_QUEUE];
 
 #[derive(Clone, Debug)]
@@ -64,10 +62,16 @@ fn declare(number: u32) -> Op {
     Op::PutQueue { number, record }
 }
 
+fn execute_as_rows(connection: &Connection, ops: &[Op]) -> Result<Outcome> {
+    let mut jobs = jobs::JobWriter::new(connection);
+    jobs.max_segment_job_bytes = 0;
+    apply::execute_with(jobs, ops)
+}
+
 fn open() -> Connection {
     let connection = Connection::open_in_memory().unwrap();
     load(&connection).unwrap();
-    execute_all(&connection, &QUEUES.map(declare), FORMAT).unwrap();
+    execute_all(&connection, &QUEUES.map(declare)).unwrap();
     connection
 }
 
@@ -146,9 +150,9 @@ proptest! {
         let (rows, store, mut history) = (open(), open(), History::default());
         for (number, steps) in batches.iter().enumerate() {
             let ops: Vec<Op> = steps.iter().flat_map(|step| history.ops(step)).collect();
-            let format = if number < upgrade_at { ROWS_FORMAT } else { FORMAT };
-            let expected = execute_all(&rows, &ops, ROWS_FORMAT).unwrap();
-            prop_assert_eq!(execute_all(&store, &ops, format).unwrap(), expected);
+            let expected = execute_as_rows(&rows, &ops).unwrap();
+            let execute = if number < upgrade_at { execute_as_rows } else { execute_all };
+prop_assert_eq!(execute(&store, &ops).unwrap(), expected);
             for queue in QUEUES {
                 let jobs = contents(&rows, queue, usize::MAX);
                 prop_assert_eq!(&contents(&store, queue, max_cost), &jobs);
@@ -162,7 +166,7 @@ proptest! {
         prop_assert_eq!(count(&rows, "segments"), 0);
         let left = QUEUES.iter().flat_map(|queue| contents(&store, *queue, usize::MAX));
         let acks: Vec<Op> = left.map(|(place, _)| Op::Delete { place, size: None }).collect();
-        execute_all(&store, &acks, FORMAT).unwrap();
+        execute_all(&store, &acks).unwrap();
         prop_assert_eq!(["jobs", "segments", "segment_acks"].map(|it| count(&store, it)), [0; 3]);
     }
 }
@@ -171,10 +175,10 @@ proptest! {
 fn a_batch_is_a_few_rows_and_its_acknowledgements_are_one_range() {
     let (store, mut history) = (open(), History::default());
     let publish = Step::Publish { count: 500, lanes: 1, bytes: 256, has_keys: false };
-    execute_all(&store, &history.ops(&publish), FORMAT).unwrap();
+    execute_all(&store, &history.ops(&publish)).unwrap();
     assert_eq!(["jobs", "segments"].map(|table| count(&store, table)), [0, 3]);
     let acks = history.ops(&Step::Settle { first: 0, count: 300, stride: 1, how: 2 });
-    execute_all(&store, &acks, FORMAT).unwrap();
+    execute_all(&store, &acks).unwrap();
     assert_eq!(["segments", "segment_acks"].map(|table| count(&store, table)), [2, 1]);
     let ranges = store.query_row("SELECT ranges FROM segment_acks", [], |row| record(row, 0));
     assert!(matches!(ranges.as_ref().map(Vec::<(usize, usize)>::as_slice), Ok([(0, _)])));
@@ -188,7 +192,7 @@ proptest! {
     ) {
         let (store, mut history) = (open(), History::default());
         let publish = Step::Publish { count: 5, lanes: 1, bytes: 3, has_keys: false };
-        execute_all(&store, &history.ops(&publish), FORMAT).unwrap();
+        execute_all(&store, &history.ops(&publish)).unwrap();
         let select = format!("SELECT {column} FROM segments");
         let mut blob: Vec<u8> = store.query_row(&select, [], |row| row.get(0)).unwrap();
         let position = position.index(blob.len());

@@ -90,7 +90,7 @@ pub async fn restore(
         ArchiveMoment::Time(at_ms) => Target::At(at_ms),
         ArchiveMoment::Position(sequence) => Target::Sequence(sequence),
     };
-    let (destination, scratch) = (Destination::new(storage, database), storage.spool_dir().await?);
+    let (destination, scratch) = (Destination::new(storage, database)?, storage.spool_dir().await?);
     let (work, shards) = (scratch.path().to_owned(), destination.shards());
     let Rebuilt { image, position, at_ms, skipped } =
         blocking(move || rebuild(&dir, &work, target, &shards)).await?;

@@ -9,8 +9,6 @@ use rung_sql::Executor;
 
 use crate::replicas::Storage;
 
-/// The format from which keepers finish a restore.
-const SINCE_FORMAT: u32 = 8;
 /// How long the request waits for the other shards to discard their rows.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -28,13 +26,6 @@ pub(crate) fn last_shard(storage: &Storage, database: &str) -> Result<u16, Failu
         let what = format!("{database} cannot be restored now");
         Err(Failure::new(Code::Precondition, what).because(why).next(next))
     };
-    if state.format < SINCE_FORMAT {
-        let why = "it has several shards, and some nodes run an older version";
-        return refuse(
-            why.to_owned(),
-            "upgrade all nodes, or restore into a new database".to_owned(),
-        );
-    }
     let subject = format!("database/{database}");
     let mut running = state.operations.values().filter(|it| !it.state.is_finished());
     if let Some(operation) =

@@ -225,7 +225,7 @@ impl StoreRestore for ShardRestore {
     fn verify(&self, folder: Repository, at: Option<u64>) -> BoxFuture<'_, Result<u64, Failure>> {
         async move {
             let rebuilt = rebuild(&self.0, &folder, at).await?;
-            rehearse(&self.0, self.1, rebuilt.image.clone()).await?;
+            rehearse(rebuilt.image.clone()).await?;
             Ok(rebuilt.point_ms)
         }
         .boxed()
@@ -238,7 +238,7 @@ impl StoreRestore for ShardRestore {
         store: &'a str,
     ) -> BoxFuture<'a, Result<RestoredPoint, Failure>> {
         async move {
-            let destination = Destination::for_step(&self.0, store);
+            let destination = Destination::for_step(&self.0, store)?;
             let shards = destination.shards();
             let rebuilt = rebuild_shards(&self.0, &folder, at, &shards, Check::Structure).await?;
             destination.install(rebuilt.image.clone()).await?;

@@ -37,22 +37,22 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Records the groups to replace, so it must precede the download of a backup. `None` if the
-    /// store is restored in place.
-    pub fn new(storage: &Storage, database: &str) -> Option<Self> {
+    /// Records the groups to replace, so it must precede the download of a backup.
+    pub fn new(storage: &Storage, database: &str) -> Result<Self, Failure> {
         let (host, state) = (&storage.host, storage.host.control.state());
-        let live =
-            state.databases.get(database).filter(|it| it.kind.is_staged(state.format))?.clone();
+        let live = state.databases.get(database).cloned().ok_or_else(|| {
+            Failure::new(Code::Precondition, format!("{database} was removed during its restore"))
+        })?;
         let attempt = NEXT_ATTEMPT.fetch_add(1, Ordering::Relaxed);
         let staging = Staging::new(host.id, host.incarnation, attempt, &live);
-        Some(Self { storage: storage.clone(), live, staging, needs_abort: false })
+        Ok(Self { storage: storage.clone(), live, staging, needs_abort: false })
     }
 
     /// Like [`Self::new`], for a step of `ctl backup restore`.
-    pub fn for_step(storage: &Storage, store: &str) -> Option<Self> {
+    pub fn for_step(storage: &Storage, store: &str) -> Result<Self, Failure> {
         let mut replacement = Self::new(storage, store)?;
         replacement.staging.operation = storage.host.control.state().deferring_restore(store);
-        Some(replacement)
+        Ok(replacement)
     }
 
     /// Whether an operation switches to the new store later. The old one may then be lost.

@@ -39,7 +39,6 @@ pub fn spec(cluster: &Arc<Cluster>) -> ChildSpec {
     let (inbox, cluster) = (cluster.soft.inbox.clone(), Arc::clone(cluster));
     ChildSpec::actor_with_inbox("soft-state", &inbox, move |cx| {
         cx.watch(cluster.membership.watch(), || Message::ClusterChanged);
-        cx.watch(cluster.control.watch_state(), || Message::ClusterChanged);
         cx.watch(cluster.soft.measured.subscribe(), || Message::Measured);
         cx.notify(Message::ClusterChanged);
         SoftStateActor {
