@@ -95,7 +95,7 @@ impl Retry {
 }
 
 /// What means something to RabbitMQ and nothing here.
-const ACCEPTED: [&str; 9] = [
+const ACCEPTED: &[&str] = &[
     "x-queue-mode",
     "x-queue-version",
     "x-queue-master-locator",
@@ -105,10 +105,6 @@ const ACCEPTED: [&str; 9] = [
     "x-dead-letter-strategy",
     "x-ha-policy",
     "x-ha-nodes",
-];
-
-/// Further ignored arguments, which leaders before format 8 refuse.
-const ACCEPTED_SINCE_FORMAT_8: [&str; 9] = [
     "x-consumer-timeout",
     "x-max-in-memory-length",
     "x-max-in-memory-bytes",
@@ -164,7 +160,6 @@ impl QueueOptions {
                 "x-single-active-consumer" => options.single_consumer = argument.yes()?,
                 "x-queue-type" => drop(argument.one_of(&["classic", "quorum"])?),
                 name if ACCEPTED.contains(&name) || !name.starts_with("x-") => {}
-                name if ACCEPTED_SINCE_FORMAT_8.contains(&name) => {}
                 _ => return Err(argument.refused("is not supported")),
             }
         }
@@ -209,12 +204,6 @@ impl QueueOptions {
             ("x-single-active-consumer", self.single_consumer != other.single_consumer),
         ];
         differences.into_iter().find_map(|(name, differs)| differs.then_some(name))
-    }
-
-    /// An argument that would make a leader before format 8 discard all of the queue's options.
-    pub fn needs_format_8(&self, arguments: &FieldTable) -> Option<&'static str> {
-        let ignored = ACCEPTED_SINCE_FORMAT_8.into_iter().find(|it| arguments.contains_key(it));
-        ignored.or((self.overflow == Overflow::RejectPublishDlx).then_some("reject-publish-dlx"))
     }
 }
 

@@ -21,7 +21,7 @@ mod topology;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
 use crate::arguments::QueueOptions;
@@ -30,7 +30,6 @@ use crate::job::{Job, LAST_STORED_QUEUE};
 use crate::link::{Answer, FromBroker, Refusal};
 use crate::marks::DeliveryMarks;
 use crate::queue::Queue;
-use crate::refusal;
 use crate::session::{Session, SessionId};
 use crate::store::{CHUNK, Loaded, Op};
 use crate::window::Fill;
@@ -205,10 +204,6 @@ impl Leader {
         batch
     }
 
-    fn has_format_8(&self) -> bool {
-        self.format.load(Ordering::Relaxed) >= 8
-    }
-
     /// Tells a session something, if it is there.
     fn say(&mut self, session: SessionId, message: FromBroker) {
         if let Some(session) = self.sessions.get_mut(&session) {
@@ -241,11 +236,6 @@ impl Leader {
             self.deliver_from(queue);
         }
     }
-}
-
-/// Refuses a feature that a leader before format 8 would misread after a failover.
-fn needs_upgrade(feature: &str) -> Refusal {
-    refusal(406, format!("{feature} requires a newer Rung on every node; finish the upgrade first"))
 }
 
 /// Milliseconds since 1970.

@@ -85,7 +85,6 @@ impl<'a> Leader<'a> {
         let (limit, is_disk_full) = (replica.limit(), replica.shard().keeps_room());
         term.primary.access(|State { store, before_write, .. }| {
             store.configure(limit, Policy::NoEviction);
-            store.set_format(replica.format());
             *before_write = Some(write_check(is_disk_full));
         });
         let sequence = term.receipts().sequence();
@@ -142,7 +141,6 @@ impl<'a> Leader<'a> {
         }
         let figures = self.term.primary.access(|state| {
             state.store.configure(self.replica.limit(), Policy::NoEviction);
-            state.store.set_format(self.replica.format());
             (state.key_count(), state.store.live_memory(), state.clients.len(), state.commands)
         });
         let (keys, bytes, clients, commands) = figures.unwrap_or_default();

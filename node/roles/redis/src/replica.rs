@@ -96,7 +96,7 @@ impl Replica {
         self.0.limit.store(limit, Ordering::Relaxed);
     }
 
-    /// Sets the cluster's format, which determines the effects that may be logged.
+    /// Sets the cluster's format, which determines whether a term can be handed over.
     pub fn set_format(&self, format: u32) {
         self.0.format.store(format, Ordering::Relaxed);
     }

@@ -23,9 +23,6 @@ const CLEAR: u8 = 6;
 const RENAME: u8 = 7;
 const EXTEND: u8 = 8;
 
-/// The first cluster format in which every replica can apply `RENAME` and `EXTEND`.
-const COMPACT_EFFECTS_SINCE: u32 = 20;
-
 const STRING: u8 = 1;
 const HASH: u8 = 2;
 const LIST: u8 = 3;

@@ -98,7 +98,6 @@ pub struct Store {
     pub observed: Observed,
     /// Encoded changes, while they are recorded; see [`crate::effects`].
     pub(crate) effects: Option<Vec<u8>>,
-    pub(crate) has_compact_effects: bool,
     pub(crate) snapshot: Option<Snapshot>,
 }
 
@@ -129,7 +128,6 @@ impl Store {
             figures: Figures::default(),
             observed: Observed::default(),
             effects: None,
-            has_compact_effects: false,
             snapshot: None,
         }
     }

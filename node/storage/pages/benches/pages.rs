@@ -11,11 +11,7 @@ const TRANSACTIONS: usize = 8192;
 
 fn main() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let options = Options {
-        checkpoint_bytes: 1 << 30,
-        checksums: std::sync::Arc::new(true.into()),
-        ..Options::default()
-    };
+    let options = Options { checkpoint_bytes: 1 << 30, checksums: true, ..Options::default() };
     let mut primary = PageStore::open(&dir.path().join("primary"), options.clone()).unwrap();
     let mut replica = PageStore::open(&dir.path().join("replica"), options).unwrap();
     let mut log = vec![primary.barrier(1)];

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -58,7 +57,7 @@ impl Table {
 /// The checksums of one database. A slot is a page of the main file or a frame, counted from zero.
 pub(crate) struct Checksums {
     path: PathBuf,
-    is_enabled: Arc<AtomicBool>,
+    is_enabled: bool,
     tables: [RwLock<Table>; 2],
     damage: OnceLock<String>,
 }
@@ -69,14 +68,14 @@ fn checksum(image: &[u8]) -> u32 {
 
 impl Checksums {
     /// Loads the checksums, and applies them to connections that are opened from now on.
-    pub fn open(files: &Files, is_enabled: &Arc<AtomicBool>, disk: &Disk) -> io::Result<Arc<Self>> {
+    pub fn open(files: &Files, is_wanted: bool, disk: &Disk) -> io::Result<Arc<Self>> {
         let stored = disk.read(&files.checksums, u64::MAX)?;
-        is_enabled.fetch_or(stored.is_some(), Ordering::Relaxed);
+        let is_enabled = is_wanted || stored.is_some();
         let stored = stored.unwrap_or_default();
         let sums = stored.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
         let checksums = Arc::new(Self {
             path: files.checksums.clone(),
-            is_enabled: Arc::clone(is_enabled),
+            is_enabled,
             tables: [RwLock::new(Table { sums, ..Table::default() }), RwLock::default()],
             damage: OnceLock::new(),
         });
@@ -131,7 +130,7 @@ impl Checksums {
     ) -> io::Result<()> {
         let table = &self.tables[area as usize];
         let expected = || table.read().get(slot);
-        if !self.is_enabled.load(Ordering::Relaxed) || checksum(image) == expected() {
+        if !self.is_enabled || checksum(image) == expected() {
             return Ok(());
         }
         // The first read may have overlapped with a checkpoint.
@@ -150,7 +149,7 @@ impl Checksums {
 
     /// Makes the checksums of the main file durable.
     pub fn sync(&self, disk: &Disk) -> io::Result<()> {
-        if !self.is_enabled.load(Ordering::Relaxed) {
+        if !self.is_enabled {
             return Ok(());
         }
         let mut table = self.lock(Area::Main);

@@ -73,7 +73,7 @@ impl Landing {
         let files = LandedFiles { files: Files::new(&dir, number), dir, options, taken: false };
         let failed = files.failed();
         let main = files.options.disk.create(&files.files.main).map_err(&failed)?;
-        let checksums = Checksums::open(&files.files, &self.options.checksums, &self.options.disk)
+        let checksums = Checksums::open(&files.files, self.options.checksums, &self.options.disk)
             .map_err(failed)?;
         Ok(Arrival {
             decoder: StreamDecoder::new(),

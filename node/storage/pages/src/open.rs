@@ -52,7 +52,7 @@ impl PageStore {
             return Err(PagesError::Damaged { file: files.main, what: "it is empty".to_owned() });
         }
         cut_wal(&files, &marker, &options)?;
-        let checksums = Checksums::open(&files, &options.checksums, disk)
+        let checksums = Checksums::open(&files, options.checksums, disk)
             .map_err(PagesError::io("read", &files.checksums))?;
         let connections = Connections::open(&files, main, checksums.clone(), disk)?;
         let marker = complete(dir, &files, &connections, marker, &options)?;

@@ -35,8 +35,8 @@ pub struct Options {
     pub max_transaction_pages: u32,
     /// How long a checkpoint waits for readings to end. Only writing waits with it.
     pub reader_patience: Duration,
-    /// Whether pages are verified. It can be set at any time, and must not be cleared.
-    pub checksums: Arc<AtomicBool>,
+    /// Whether pages are verified. A store that has checksums always verifies them.
+    pub checksums: bool,
     /// While this is set, checkpoints come at a quarter of their size, so each pause is shorter.
     pub short_checkpoints: Arc<AtomicBool>,
     /// Where the files are.
@@ -53,7 +53,7 @@ impl Default for Options {
             in_flight_bytes: 64 << 20,
             max_transaction_pages: 1 << 20,
             reader_patience: Duration::from_millis(50),
-            checksums: Arc::default(),
+            checksums: false,
             short_checkpoints: Arc::default(),
             disk: Disk::system(),
             #[cfg(any(debug_assertions, feature = "simulation"))]

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use rung_api::soft::CopyState;
 use rung_consensus::{GroupConfig, OpenError};
-use rung_control_plane::queries::storage;
 use rung_control_plane::state::StoreKind;
 use rung_proto::{Code, Failure, Generation, GroupId, encoding};
 use rung_shard::{CopyState as ShardState, First, Shard, ShardConfig, Stop};
@@ -238,22 +237,6 @@ impl Storage {
 
     /// Enables the features of a replica that depend on the cluster format.
     pub(crate) fn propagate_format(&self, replica: &LocalReplica) {
-        const REGEX_FORMAT: u32 = 14;
-        if let Some(shard) = &replica.shard
-            && self.host.control.state().format >= REGEX_FORMAT
-        {
-            shard.set_cluster_upgraded();
-        }
-        if let Some(shard) = &replica.shard
-            && self.host.control.state().format >= storage::FORMAT
-        {
-            shard.enable_checksums();
-        }
-        if let Some(shard) = &replica.shard
-            && self.host.control.state().format >= crate::analyzer::FORMAT
-        {
-            shard.enable_hidden_columns();
-        }
         if let Some(shard) = &replica.shard {
             shard.set_format(self.host.control.state().format);
         }

@@ -323,7 +323,6 @@ impl OpenShard {
         }));
         let database = now.state.database(&record.database);
         if database.is_some_and(|it| it.kind == StoreKind::Database && !it.is_inactive())
-            && now.state.format >= crate::analyzer::FORMAT
             && self.shard.state().borrow().is_primary()
         {
             self.analyzer

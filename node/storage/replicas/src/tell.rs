@@ -7,7 +7,6 @@ use rung_api::soft::{CopyKind, CopyState, CopyStatus, LogPlace};
 use rung_consensus::Consensus;
 use rung_control_plane::queries::databases::{Blobs, copies, is_to_vote};
 use rung_control_plane::state::StoreKind;
-use rung_control_plane::state::operation::VOTE_FORMAT;
 use rung_control_plane::{State, View};
 use rung_host::cluster::soft_state::Urgency;
 use rung_proto::{GroupId, NodeId};
@@ -119,9 +118,7 @@ fn statuses(storage: &Storage, state: &State, view: &View) -> Vec<CopyStatus> {
         CopyStatus { archive, scrub, ..status }
     };
     let replicas = storage.replicas();
-    let all = replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external());
-    all.map(|it| CopyStatus { is_changing: it.is_changing && state.format >= VOTE_FORMAT, ..it })
-        .collect()
+    replicas.iter().filter(|it| !it.is_unopened()).map(status).chain(storage.external()).collect()
 }
 
 /// Whether this node serves all shards of a kind that are assigned to it.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use rung_api::soft::{CopyKind, CopyStatus, ReplicaUse};
+use rung_control_plane::state::StoreKind;
 use rung_control_plane::state::staging::staged_name;
-use rung_control_plane::state::{Scheduling, StoreKind};
 use rung_control_plane::{State, View};
 use rung_host::cluster::soft_state::Urgency;
 use rung_proto::GroupId;
@@ -92,11 +92,10 @@ impl Actor for Reporter {
     async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
         let state = self.storage.host.control.state();
         match message {
-            Message::Report if state.format >= Scheduling::FORMAT => {
+            Message::Report => {
                 self.start_measurements(cx);
                 self.publish(&state);
             }
-            Message::Report => {}
             Message::Measured(group, result) => {
                 self.measuring -= 1;
                 self.samples.entry(group).and_modify(|it| it.result = result.or(it.result));

@@ -12,8 +12,6 @@ use rung_proto::{Generation, NodeId, Role};
 pub struct ShardConfig {
     /// The copy's own directory; made if there is none.
     pub dir: PathBuf,
-    /// See [`rung_pages::Options::checksums`].
-    pub checksums: std::sync::Arc<std::sync::atomic::AtomicBool>,
     /// See [`rung_pages::Options::short_checkpoints`].
     pub short_checkpoints: std::sync::Arc<std::sync::atomic::AtomicBool>,
     /// Its Raft group. All copies should use the same timeouts.
@@ -41,7 +39,6 @@ impl ShardConfig {
     pub fn new(dir: PathBuf, group: GroupConfig, node: NodeId) -> Self {
         Self {
             dir,
-            checksums: Default::default(),
             short_checkpoints: Default::default(),
             group,
             node,

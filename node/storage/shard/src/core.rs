@@ -74,12 +74,8 @@ pub(crate) struct Core {
     pub sequences: SequenceValues,
     /// Writes are refused, so that there is room for what must be written for reads.
     pub keeps_room: AtomicBool,
-    /// See [`crate::Shard::set_cluster_upgraded`].
-    pub is_cluster_upgraded: AtomicBool,
     /// See [`crate::Shard::set_expendable`].
     pub is_expendable: AtomicBool,
-    /// See [`crate::Shard::enable_hidden_columns`].
-    pub hides_columns: AtomicBool,
     /// See [`crate::Shard::set_format`].
     pub format: AtomicU32,
     /// See [`crate::Shard::set_migrating`].
@@ -176,9 +172,7 @@ impl Core {
             writes: WriteLog::default(),
             sequences,
             keeps_room: AtomicBool::new(false),
-            is_cluster_upgraded: AtomicBool::new(false),
             format: AtomicU32::new(u32::MAX),
-            hides_columns: AtomicBool::new(false),
             is_migrating: AtomicBool::new(false),
             is_expendable: AtomicBool::new(false),
             config,

@@ -7,11 +7,6 @@ use crate::shard::Shard;
 use crate::status::Stop;
 
 impl Shard {
-    /// Starts verifying pages and storing their checksums.
-    pub fn enable_checksums(&self) {
-        self.core().config.checksums.store(true, Ordering::Relaxed);
-    }
-
     /// The first damaged page that this replica has read.
     pub fn damage(&self) -> Option<String> {
         self.core().gate.damage()

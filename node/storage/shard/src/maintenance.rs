@@ -14,11 +14,6 @@ use crate::shard::unboxed;
 use crate::{Cancel, Shard, ShardError, Verdict};
 
 impl Shard {
-    /// See [`Executor::set_hides_columns`].
-    pub fn enable_hidden_columns(&self) {
-        self.core().hides_columns.store(true, Ordering::Relaxed);
-    }
-
     /// Limits schema changes to what nodes of this cluster format can read.
     pub fn set_format(&self, format: u32) {
         self.core().format.store(format, Ordering::Relaxed);

@@ -494,11 +494,6 @@ impl Shard {
         self.0.core.keeps_room.load(Ordering::Relaxed)
     }
 
-    /// Declares that no node runs 0.3.0 or earlier, so the next write can migrate indexes for good.
-    pub fn set_cluster_upgraded(&self) {
-        self.0.core.is_cluster_upgraded.store(true, Ordering::Relaxed);
-    }
-
     pub(crate) fn check_room(&self) -> Result<(), ShardError> {
         self.stop_if_damaged()?;
         if self.keeps_room() { Err(ShardError::DiskFull) } else { Ok(()) }
@@ -573,7 +568,7 @@ pub(crate) fn unboxed<R: 'static>(result: Boxed) -> R {
 fn open_core(config: ShardConfig) -> Result<Arc<Core>, OpenError> {
     let options = Options {
         checkpoint_bytes: config.limits.checkpoint_bytes,
-        checksums: Arc::clone(&config.checksums),
+        checksums: true,
         short_checkpoints: Arc::clone(&config.short_checkpoints),
         #[cfg(any(debug_assertions, feature = "simulation"))]
         disk: config.disk.clone(),

@@ -19,8 +19,6 @@ use crate::transaction::Wanted;
 use crate::write_lock::Held;
 use crate::writer_thread::IDLE_TIMEOUT;
 
-/// The cluster formats from which the catalog records ignored clauses, and has all collations.
-const CLAUSES_FORMAT: u32 = 21;
 const COLLATIONS_FORMAT: u32 = 22;
 
 /// How often a checkpoint that readers hold back is tried again while writing
@@ -33,8 +31,8 @@ pub(crate) struct Connected {
     pub ticket: WriterTicket,
     /// [`Core::history`] when it was opened.
     history: u64,
-    /// [`Core::is_cluster_upgraded`] when the catalog was installed, or `None` before that.
-    installed: Option<bool>,
+    /// Whether the catalog was installed.
+    is_installed: bool,
 }
 
 /// What writes are executed with. It is at the desk while nobody executes; whoever
@@ -152,8 +150,7 @@ impl Writer {
     /// Whether it can execute at once.
     fn is_ready(&self) -> bool {
         let history = self.core.history.load(Ordering::Acquire);
-        let is_upgraded = self.core.is_cluster_upgraded.load(Ordering::Relaxed);
-        let ready = |it: &Connected| it.history == history && it.installed == Some(is_upgraded);
+        let ready = |it: &Connected| it.history == history && it.is_installed;
         self.connected.as_ref().is_some_and(ready)
     }
 
@@ -220,15 +217,14 @@ impl Writer {
         let executor = Executor::sharing(writer.connection, self.core.sequences.clone())
             .map_err(|error| PagesError::Broken(error.to_string()))?;
         self.connected =
-            Some(Connected { executor, ticket: writer.ticket, history, installed: None });
+            Some(Connected { executor, ticket: writer.ticket, history, is_installed: false });
         Ok(())
     }
 
     /// Makes the catalog in an empty database, which the first write is for.
     fn install(&mut self, epoch: u64) -> Result<(), ShardError> {
-        let is_upgraded = self.core.is_cluster_upgraded.load(Ordering::Relaxed);
         let connected = self.connected();
-        if connected.installed == Some(is_upgraded) {
+        if connected.is_installed {
             return Ok(());
         }
         let failed = |error: rusqlite::Error| sqlite_error(&error);
@@ -236,10 +232,10 @@ impl Writer {
         match connected.executor.install() {
             Ok(()) => {
                 // Writes must remain possible, or the duplicates could never be removed.
-                if let Err(error) = connected.executor.migrate_regex_indexes(is_upgraded) {
+                if let Err(error) = connected.executor.migrate_regex_indexes() {
                     tracing::error!(%error, "cannot rebuild an index on a regular expression");
                 }
-                connected.installed = Some(is_upgraded);
+                connected.is_installed = true;
                 self.commit(epoch, Vec::new());
                 // If it could not become an entry, it was taken back.
                 if self.is_connected() { Ok(()) } else { Err(ShardError::Lost) }
@@ -313,9 +309,7 @@ impl Writer {
         let core = Arc::clone(&self.core);
         core.claims.drop_open();
         let executor = &mut self.connected().executor;
-        executor.set_omits_clauses(core.format.load(Ordering::Relaxed) < CLAUSES_FORMAT);
         executor.set_omits_collations(core.format.load(Ordering::Relaxed) < COLLATIONS_FORMAT);
-        executor.set_hides_columns(core.hides_columns.load(Ordering::Relaxed));
         executor.note_writes(core.writes.is_read());
         executor.reset_locks();
         executor.connection().prepare_cached("BEGIN IMMEDIATE")?.execute([]).map(drop)

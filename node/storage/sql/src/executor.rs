@@ -65,7 +65,8 @@ pub struct Executor {
     catalog_state: CatalogState,
     /// `catalog` was loaded in a transaction that had changed it.
     is_catalog_provisional: bool,
-    catalog_formats: crate::schema::CatalogFormats,
+    /// See [`Self::set_omits_collations`].
+    omits_collations: bool,
     system: System,
     plans: Plans,
     noted: Noted,
@@ -109,7 +110,7 @@ impl Executor {
             catalog: Arc::default(),
             catalog_state,
             is_catalog_provisional: false,
-            catalog_formats: Default::default(),
+            omits_collations: false,
             plans: Plans::new(),
             noted,
             known_share: None,
@@ -119,17 +120,6 @@ impl Executor {
             written: Written::default(),
             buffer: Vec::new(),
         })
-    }
-
-    /// Lets `ALTER TABLE` add and drop columns without rewriting rows. Releases before cluster
-    /// format 20 cannot use such a table.
-    pub fn set_hides_columns(&mut self, is_enabled: bool) {
-        self.catalog_formats.hides_columns = is_enabled;
-    }
-
-    /// While set, the catalog does not record ignored clauses, which needs cluster format 21.
-    pub fn set_omits_clauses(&mut self, omits: bool) {
-        self.catalog_formats.omits_clauses = omits;
     }
 
     /// Creates the tables of the catalog in an empty database.
@@ -445,8 +435,8 @@ impl Executor {
         self.context.set(context);
         let complete = match statement.body() {
             Body::Statement(ast) => {
-                let (extras, formats) = (statement.extras(), self.catalog_formats);
-                schema::execute_schema(&self.connection, &catalog, ast, extras, formats, context)
+                let (extras, omits) = (statement.extras(), self.omits_collations);
+                schema::execute_schema(&self.connection, &catalog, ast, extras, omits, context)
             }
             Body::Schema(command) => {
                 schema::execute_command(&self.connection, &catalog, command, context)

@@ -36,7 +36,6 @@ mod views;
 use rusqlite::Connection;
 use sqlparser::ast::{Query, Select, SelectInto, SetExpr, Statement};
 
-pub(crate) use change::CatalogFormats;
 pub(crate) use commands::{ColumnChange, Renamed, SchemaCommand};
 pub(crate) use maintenance::maintain;
 pub(crate) use schema_table::reload;
@@ -56,12 +55,12 @@ pub(crate) fn execute_schema(
     catalog: &Catalog,
     statement: &Statement,
     extras: &Extras,
-    formats: CatalogFormats,
+    omits_collations: bool,
     context: &Context,
 ) -> Result<Complete, SqlError> {
     atomically(connection, || {
         let mut change = Change::new(connection, catalog, context);
-        change.formats = formats;
+        change.omits_collations = omits_collations;
         change.identities.extend(extras.identities.iter().cloned());
         let (tag, rows) = dispatch(&mut change, statement)?;
         finish(&mut change)?;

@@ -304,12 +304,14 @@ mod tests {
         run(&mut executor, "CREATE TABLE t (j jsonb, url text, code varchar(9))");
         let create = "CREATE INDEX a ON t USING gin (j); CREATE INDEX b ON t USING hash (url);
             CREATE INDEX c ON t (code)";
-        for (omits, expected) in [(true, &["a on t", "b on t"][..]), (false, &[])] {
-            executor.set_omits_clauses(omits);
-            run(&mut executor, create);
-            assert_eq!(executor.catalog().unwrap().size_limited_indexes(), expected);
-            run(&mut executor, "DROP INDEX a, b, c");
-        }
+        run(&mut executor, create);
+        let mut catalog = Catalog::clone(&executor.catalog().unwrap());
+        assert_eq!(catalog.size_limited_indexes(), [""; 0]);
+        // Earlier releases did not record the methods.
+        std::sync::Arc::make_mut(catalog.relations.get_mut("t").unwrap()).declared =
+            Default::default();
+        assert_eq!(catalog.size_limited_indexes(), ["a on t", "b on t"]);
+        run(&mut executor, "DROP INDEX a, b, c");
         assert!(executor.catalog().unwrap().relations["t"].declared.is_empty());
     }
 

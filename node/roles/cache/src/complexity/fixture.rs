@@ -100,7 +100,6 @@ impl Fixture {
         });
         let mut state = primary.lock();
         state.keys.store.lead();
-        state.keys.store.set_format(rung_proto::format::FORMAT);
         state.keys.partition = None;
         state.keys.before_write = Some(Box::new(|store, _, _, _| {
             assert!(store.effect_bytes() < store.config().limit);

@@ -154,7 +154,6 @@ impl Node {
         let mut config = ShardConfig::new(dir.join(format!("shard-{}", self.id.0)), group, self.id);
         config.limits.clone_from(limits);
         self.shard = Some(Shard::open(config, &self.base.consensus, first).await.unwrap());
-        self.shard.iter().for_each(Shard::enable_hidden_columns);
     }
 
     pub fn server(&self) -> &Server {

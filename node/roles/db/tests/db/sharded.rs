@@ -122,7 +122,6 @@ impl Sharded {
         let first = First::Create { voters: BTreeSet::from([node.id]) };
         let opening = Shard::open(config, &node.base.consensus, first);
         let shard = self.cluster.runtime.block_on(opening).unwrap();
-        shard.enable_hidden_columns();
         eventually("the new shard has a primary", || {
             matches!(*shard.state().borrow(), CopyState::Primary { .. })
         });

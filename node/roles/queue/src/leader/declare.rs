@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use super::Leader;
 use super::topology::{Asked, count, no_queue};
-use super::{Leader, needs_upgrade};
 use crate::arguments::QueueOptions;
 use crate::exchange::{ExchangeRecord, no_exchange};
 use crate::job::{LAST_STORED_QUEUE, LAST_WIDE_QUEUE, MAX_NARROW_PRIORITY};
@@ -92,10 +92,6 @@ impl Leader {
             return Err(refusal(406, "a queue name must have 1 to 255 bytes"));
         }
         let options = QueueOptions::parse(&arguments, stored)?;
-        if let Some(argument) = options.needs_format_8(&arguments).filter(|_| !self.has_format_8())
-        {
-            return Err(needs_upgrade(argument));
-        }
         let (number, queue) = if stored {
             let number = self.free_stored_number(options.max_priority)?;
             let record = QueueRecord { name: name.clone(), auto_delete, arguments, deleted: false };
@@ -122,7 +118,7 @@ impl Leader {
 
     /// Chooses a number whose places can hold the queue's priorities; see [`crate::job::place`].
     fn free_stored_number(&mut self, max_priority: u8) -> Result<u32, Refusal> {
-        let may_be_narrow = max_priority <= MAX_NARROW_PRIORITY && self.has_format_8();
+        let may_be_narrow = max_priority <= MAX_NARROW_PRIORITY;
         let narrow_count = LAST_STORED_QUEUE - LAST_WIDE_QUEUE;
         let narrow = (0..if may_be_narrow { narrow_count } else { 0 })
             .map(|offset| LAST_WIDE_QUEUE + 1 + (self.next_narrow_queue + offset) % narrow_count);
@@ -140,14 +136,13 @@ impl Leader {
                     format!("the app has {LAST_STORED_QUEUE} durable queues; delete unused ones");
                 Err(refusal(506, text))
             }
-            None if self.has_format_8() => {
+            None => {
                 let text = format!(
                     "the app has too many durable queues for an x-max-priority above \
                      {MAX_NARROW_PRIORITY}; lower it, or delete unused queues"
                 );
                 Err(refusal(506, text))
             }
-            None => Err(Refusal { code: 506, ..needs_upgrade("an additional durable queue") }),
         }
     }
 }

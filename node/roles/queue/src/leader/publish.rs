@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use amq_protocol::protocol::basic::parse_properties;
-
 use super::ordering::Deferred;
-use super::{Leader, SharedJob, milliseconds, needs_upgrade, now};
+use super::{Leader, SharedJob, milliseconds, now};
 use crate::arguments::Overflow;
 use crate::dead_letter::Reason;
 use crate::exchange::no_exchange;
@@ -99,9 +97,6 @@ impl Leader {
             return Err(refusal(403, format!("the exchange \"{exchange}\" is internal")));
         }
         let mut options = PublishOptions::parse(properties)?;
-        if !self.has_format_8() && parse_properties(&properties[..]).is_err() {
-            return Err(needs_upgrade("a message property that is not UTF-8"));
-        }
         if record.is_some_and(|record| record.delayed) {
             options.delay = options.delay.or(options.delay_string);
         }

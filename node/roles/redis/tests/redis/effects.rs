@@ -43,7 +43,6 @@ async fn effects_and_incremental_snapshots_reproduce_the_state_of_the_primary() 
     // `loading` starts from nothing, and gets one key of a snapshot after each record.
     let (mut following, mut loading, mut loads) = (follower(), follower(), 0);
     for round in 0..rung_test_support::size(2000, 50_000) {
-        primary.access(|state| state.store.set_format(if round < 500 { 19 } else { 20 }));
         let commands = commands::random(&mut random, 5);
         client.pipeline(&commands).await;
         primary.access(State::tend);
@@ -112,7 +111,6 @@ fn a_snapshot_includes_keys_that_are_renamed_across_its_cursor() {
     let mut random = StdRng::seed_from_u64(rung_test_support::seed());
     let mut store = follower();
     store.lead();
-    store.set_format(20);
     for _ in 0..300 {
         (0..12).for_each(|name| store.set(Key::new(0, &[name]), &[name], Expiry::Never));
         store.take_effects();
@@ -134,19 +132,14 @@ fn a_snapshot_includes_keys_that_are_renamed_across_its_cursor() {
 }
 
 #[tokio::test]
-async fn renames_and_padding_have_their_own_effects_only_from_format_20() {
-    let old =
-        b"\x05\0\x01a\x01\x01\0\x02\x05\0\x01a\x02\x01y\x03\x02\0\x01a\x01\0\x01b\0\x01\0\x03x\0y";
-    let new = b"\x08\0\x01a\x02\x05\0\x01a\x02\x01y\x03\x07\0\x01a\0\x01b";
+async fn renames_and_padding_have_their_own_effects() {
+    let expected = b"\x08\0\x01a\x02\x05\0\x01a\x02\x01y\x03\x07\0\x01a\0\x01b";
     let (primary, mut client) = lead(follower()).await;
-    for (format, expected) in [(19, &old[..]), (20, &new[..])] {
-        client.call("SET a x").await;
-        primary.access(|state| state.store.set_format(format));
-        primary.access(|state| state.store.take_effects());
-        client.call("SETRANGE a 2 y").await;
-        client.call("RENAME a b").await;
-        assert_eq!(primary.access(|state| state.store.take_effects()).unwrap(), expected);
-    }
+    client.call("SET a x").await;
+    primary.access(|state| state.store.take_effects());
+    client.call("SETRANGE a 2 y").await;
+    client.call("RENAME a b").await;
+    assert_eq!(primary.access(|state| state.store.take_effects()).unwrap(), expected);
 }
 
 /// Later versions must read these bytes.

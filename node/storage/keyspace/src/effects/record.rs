@@ -2,9 +2,7 @@
 
 use super::codec::Encoder;
 use super::edit::END;
-use super::{
-    CLEAR, COMPACT_EFFECTS_SINCE, DELETE, EDIT, EXPIRE, EXTEND, PUT, RENAME, SPLICE, STRING,
-};
+use super::{CLEAR, DELETE, EDIT, EXPIRE, EXTEND, PUT, RENAME, SPLICE, STRING};
 use crate::item::{Form, Key};
 use crate::object::Object;
 use crate::observed::Observed;
@@ -15,11 +13,6 @@ impl Store {
     /// Records effects from now on.
     pub fn lead(&mut self) {
         (self.effects, self.snapshot) = (Some(Vec::new()), None);
-    }
-
-    /// Allows the effects that all replicas of a cluster in this format can apply.
-    pub fn set_format(&mut self, format: u32) {
-        self.has_compact_effects = format >= COMPACT_EFFECTS_SINCE;
     }
 
     /// Makes a change whose effect the caller records. Eviction is deferred, because its effects
@@ -146,13 +139,8 @@ impl Store {
 
     pub(crate) fn record_rename(&mut self, from: Key, to: Key) {
         let Some(effects) = &mut self.effects else { return };
-        if self.has_compact_effects {
-            Encoder(effects).code(RENAME).key(from).key(to);
-            self.rename_in_snapshot(from, to);
-        } else {
-            self.record_delete(from);
-            self.record_put(to);
-        }
+        Encoder(effects).code(RENAME).key(from).key(to);
+        self.rename_in_snapshot(from, to);
     }
 
     /// Records [`Store::write_text`] on a string of this length, or on a missing key.
@@ -174,11 +162,8 @@ impl Store {
         }
         let mut length = length.unwrap_or(0);
         for (start, bytes) in writes.iter().map(|(start, bytes)| (*start, bytes.as_ref())) {
-            if start > length && self.has_compact_effects {
+            if start > length {
                 Encoder(effects).code(EXTEND).key(key).size(start);
-            } else if start > length {
-                let zeros = vec![0; start - length];
-                Encoder(effects).code(SPLICE).key(key).size(length).bytes(&zeros).size(start);
             }
             length = length.max(start + bytes.len());
             Encoder(effects).code(SPLICE).key(key).size(start).bytes(bytes).size(length);

@@ -48,7 +48,6 @@ impl Store {
         let observed = std::mem::take(&mut self.observed);
         let effects = self.effects.take();
         let mut empty = Self { figures, random, observed, ..Self::new(self.config, self.now) };
-        empty.has_compact_effects = self.has_compact_effects;
         empty.snapshot = self.snapshot.take();
         let bytes = self.own_memory();
         lazy_free(Box::new(std::mem::replace(self, empty)), bytes);

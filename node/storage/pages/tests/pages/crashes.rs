@@ -45,7 +45,7 @@ impl World<'_> {
     fn options(&self) -> Options {
         Options {
             checkpoint_bytes: 64 << 10,
-            checksums: std::sync::Arc::new(true.into()),
+            checksums: true,
             reader_patience: std::time::Duration::ZERO,
             disk: Disk::simulated(self.power.clone()),
             faults: self.faults,

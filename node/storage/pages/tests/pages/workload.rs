@@ -116,11 +116,7 @@ fn run(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut group = Group::new(
         3,
-        Options {
-            checkpoint_bytes: 256 << 10,
-            checksums: std::sync::Arc::new(true.into()),
-            ..Options::default()
-        },
+        Options { checkpoint_bytes: 256 << 10, checksums: true, ..Options::default() },
     );
     let mut epoch = 1;
     let mut primary = group.promote(0, epoch);

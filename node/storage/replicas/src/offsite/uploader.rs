@@ -30,8 +30,6 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the log may lack entries that the replica has already applied.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_READS_PER_STEP: usize = 16;
-/// Before this format, another node may continue the folder that has the number of the generation.
-const BRANCH_FORMAT: u32 = 19;
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// The replica to back up, and its destination.
@@ -107,10 +105,7 @@ impl Uploader {
         // Sequence numbers are unique only within one history. The target supplies the number of
         // the next one, because everything in the cluster can be reverted.
         let is_same = ancestry == Ancestry::Own || files.files().next().is_none();
-        let branch = match source.storage.host.control.state().format >= BRANCH_FORMAT {
-            true => generation.max(newest + u64::from(!is_same)),
-            false => generation,
-        };
+        let branch = generation.max(newest + u64::from(!is_same));
         if branch != newest {
             Round::begin(&source.shard, true).await?;
         }

@@ -120,15 +120,12 @@ impl Executor {
     ///
     /// # Errors
     /// As [`Executor::rebuild_regex_indexes`].
-    pub fn migrate_regex_indexes(&self, is_cluster_upgraded: bool) -> rusqlite::Result<()> {
+    pub fn migrate_regex_indexes(&self) -> rusqlite::Result<()> {
         if is_migrated(&self.connection)? {
             return Ok(());
         }
         self.rebuild_regex_indexes()?;
-        if is_cluster_upgraded {
-            let record = "INSERT INTO _rung_meta (key, value) VALUES ('regex_indexes', 1)";
-            self.connection.execute_batch(record)?;
-        }
-        Ok(())
+        self.connection
+            .execute_batch("INSERT INTO _rung_meta (key, value) VALUES ('regex_indexes', 1)")
     }
 }

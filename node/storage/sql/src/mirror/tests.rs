@@ -39,7 +39,6 @@ fn execute(executor: &mut Executor, text: &str) -> Result<(), SqlError> {
 fn source() -> Executor {
     let mut source = Executor::new(Connection::open_in_memory().unwrap()).unwrap();
     source.install().unwrap();
-    source.set_hides_columns(true);
     execute(&mut source, SCHEMA).unwrap();
     // These are compiled before the hook exists.
     TABLES.iter().for_each(|it| execute(&mut source, &format!("DELETE FROM {it}")).unwrap());

@@ -6,23 +6,12 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use sqlparser::ast::{Expr, ObjectName};
 
-use super::declared::{self, Declared};
+use super::declared::{self};
 use super::sequences::Options;
 use super::{names, translate};
 use crate::{
     Catalog, Context, Relation, RelationKind, Sequence, SqlError, SqlState, TypeUse, catalog_store,
 };
-
-/// What the cluster's format permits a change to store.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CatalogFormats {
-    /// See [`crate::Executor::set_hides_columns`].
-    pub hides_columns: bool,
-    /// See [`crate::Executor::set_omits_clauses`].
-    pub omits_clauses: bool,
-    /// See [`crate::Executor::set_omits_collations`].
-    pub omits_collations: bool,
-}
 
 /// Statements change `after`; [`super::apply`] then makes SQLite's schema follow.
 pub(super) struct Change<'a> {
@@ -37,7 +26,8 @@ pub(super) struct Change<'a> {
     pub identities: VecDeque<Options>,
     /// What its client is told besides.
     pub notices: Vec<String>,
-    pub formats: CatalogFormats,
+    /// See [`crate::Executor::set_omits_collations`].
+    pub omits_collations: bool,
     /// The oids of the tables whose rows must be rewritten.
     pub rebuilt: BTreeSet<u32>,
 }
@@ -52,7 +42,7 @@ impl<'a> Change<'a> {
             values: HashMap::new(),
             identities: VecDeque::new(),
             notices: Vec::new(),
-            formats: CatalogFormats::default(),
+            omits_collations: false,
             rebuilt: BTreeSet::new(),
         }
     }
@@ -80,14 +70,11 @@ impl<'a> Change<'a> {
     }
 
     pub fn put(&mut self, mut relation: Relation) {
-        match self.formats.omits_clauses {
-            true => relation.declared = Declared::default(),
-            false => declared::prune(&mut relation),
-        }
+        declared::prune(&mut relation);
         if relation.kind == RelationKind::View
             || self.before.relation_by_oid(relation.oid).is_none()
         {
-            relation.row_format.has_collations = !self.formats.omits_collations;
+            relation.row_format.has_collations = !self.omits_collations;
         }
         self.after.relations.insert(relation.name.clone(), Arc::new(relation));
     }

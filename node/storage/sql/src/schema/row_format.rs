@@ -23,7 +23,7 @@ pub(super) fn decide(change: &mut Change<'_>) -> Result<BTreeSet<u32>, SqlError>
         let after = change.after.relation_by_oid(before.oid);
         let Some(after) = after.filter(|after| !Arc::ptr_eq(before, after)) else { continue };
         let mut after = Relation::clone(after);
-        if change.formats.hides_columns && has_more_rows(change, before, 0)? {
+        if has_more_rows(change, before, 0)? {
             adapt(change, before, &mut after)?;
         }
         if !keeps_rows(change, before, &after) {

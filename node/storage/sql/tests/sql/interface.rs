@@ -72,17 +72,15 @@ fn reads_bypass_indexes_with_outdated_matches() {
 }
 
 #[test]
-fn rebuilt_indexes_are_read_once_the_cluster_is_upgraded() {
+fn rebuilt_indexes_are_read() {
     let mut session = with_outdated_indexes();
-    for is_upgraded in [false, true] {
-        session.executor.migrate_regex_indexes(is_upgraded).unwrap();
-        let upsert = "INSERT INTO t VALUES ('ab') ON CONFLICT ((substring(s, 'a|ab'))) DO NOTHING";
-        assert_eq!(session.answer(upsert), ["INSERT 0 0"]);
-        let plan = session.answer("EXPLAIN SELECT s FROM nested WHERE s = 'ab'").concat();
-        assert_eq!(plan.contains("matched"), is_upgraded, "{plan}");
-    }
+    session.executor.migrate_regex_indexes().unwrap();
+    let upsert = "INSERT INTO t VALUES ('ab') ON CONFLICT ((substring(s, 'a|ab'))) DO NOTHING";
+    assert_eq!(session.answer(upsert), ["INSERT 0 0"]);
+    let plan = session.answer("EXPLAIN SELECT s FROM nested WHERE s = 'ab'").concat();
+    assert!(plan.contains("matched"), "{plan}");
     session.executor.connection().pragma_update(None, "query_only", true).unwrap();
-    session.executor.migrate_regex_indexes(true).expect("another call writes nothing");
+    session.executor.migrate_regex_indexes().expect("another call writes nothing");
 }
 
 /// A database of a release that compared `jsonb` by its bytes, and read `-n ^ 2` as `-(n ^ 2)`.

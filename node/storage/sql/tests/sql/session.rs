@@ -56,7 +56,6 @@ impl Session {
         let connection = rusqlite::Connection::open_in_memory().expect("a database in memory");
         let mut executor = Executor::new(connection).expect("an executor");
         executor.install().expect("the catalog's tables");
-        executor.set_hides_columns(true);
         let context = Context::new("rung", "c");
         Self { executor, context, is_in_transaction: false, has_failed: false }
     }

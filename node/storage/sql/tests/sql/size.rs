@@ -176,13 +176,6 @@ fn adding_and_dropping_columns_writes_no_rows() {
         run(&mut session, "ALTER TABLE t ADD CHECK (x) NOT VALID; VACUUM FULL");
         assert_eq!(value::<i64>(&session, retained), 0);
         assert!(session.answer("UPDATE t SET x = false")[0].starts_with("ERROR 23514"));
-
-        // Earlier releases must be able to use the result.
-        session.executor.set_hides_columns(false);
-        run(&mut session, "ALTER TABLE t DROP x; ALTER TABLE t ADD w int DEFAULT 1");
-        assert!(
-            !value::<String>(&session, "SELECT body FROM _rung_relations").contains("row_format")
-        );
     }
 }
 

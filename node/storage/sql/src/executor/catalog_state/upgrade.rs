@@ -6,7 +6,7 @@ impl Executor {
     /// While set, new tables compare `jsonb` and arrays by their bytes, as earlier releases expect.
     /// Their collations need cluster format 22.
     pub fn set_omits_collations(&mut self, omits: bool) {
-        self.catalog_formats.omits_collations = omits;
+        self.omits_collations = omits;
     }
 
     /// Translates outdated relations again, and rebuilds the indexes that this affects. It must run
@@ -16,7 +16,7 @@ impl Executor {
     /// # Errors
     /// When the transaction was rolled back.
     pub fn upgrade_relations(&mut self) -> Result<Option<Vec<(String, SqlError)>>, SqlError> {
-        if self.catalog_formats.omits_collations {
+        if self.omits_collations {
             return Ok(None);
         }
         let (before, mut failures) = (self.catalog()?, Vec::new());
