@@ -25,9 +25,6 @@ pub const DEPENDENCY_DIRS: [&str; 4] = [".gems", ".venv", "node_modules", "vendo
 /// The top-level directory with the language runtimes and package managers that a build installs.
 pub const RUNTIME_DIR: &str = ".rung-runtime";
 
-/// The first cluster format in which every node puts [`RUNTIME_DIR`] on an app's `PATH`.
-pub const RUNTIME_FORMAT: u32 = 16;
-
 /// One layer of a build result. Each top-level entry belongs to exactly one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Part {

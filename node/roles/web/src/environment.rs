@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use rung_bundle::build::is_public_variable;
-use rung_bundle::layer::{RUNTIME_DIR, RUNTIME_FORMAT};
+use rung_bundle::layer::RUNTIME_DIR;
 use rung_bundle::manifest::ResolveError;
 
 use crate::{InstanceSpec, WebConfig, family, procfs, view};
@@ -93,9 +93,7 @@ pub(crate) fn environment(
     set(family::MARK, procfs::unique_id());
     if let Some(run) = spec.run.as_ref().filter(|_| spec.is_build()) {
         set("RUNG_CACHE", view::CACHE.to_owned());
-        if run.build.format >= RUNTIME_FORMAT {
-            set("RUNG_RUNTIME", paths.app.join(RUNTIME_DIR).display().to_string());
-        }
+        set("RUNG_RUNTIME", paths.app.join(RUNTIME_DIR).display().to_string());
         if run.build.current.is_none() {
             set("RUNG_FIRST_BUILD", "1".to_owned());
         }

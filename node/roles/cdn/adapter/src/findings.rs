@@ -5,15 +5,12 @@ use rung_control_plane::state::AppRecord;
 
 use crate::{CdnRole, stored};
 
-/// The first cluster format in which apps without `[cdn]` have a stricter policy on every node.
-pub const FORMAT: u32 = 21;
-
 const REMEDY: &str = "add [cdn] if the app marks its guarded responses `private`; otherwise no \
                       change is needed";
 
 pub async fn gather(role: &CdnRole) -> Vec<Finding> {
     let state = role.host.control.state();
-    if state.format < FORMAT || state.apps.is_empty() {
+    if state.apps.is_empty() {
         return Vec::new();
     }
     let nodes = stored::everywhere(role, CdnWanted { order: CdnOrder::Top, most: 0 }).await.nodes;

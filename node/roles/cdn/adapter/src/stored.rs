@@ -14,7 +14,7 @@ use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::service as handler;
 use rung_transport::{CallRefusal, IncomingCall, Lane};
 
-use crate::{CdnRole, findings};
+use crate::CdnRole;
 
 /// Assets that one node tells of at most.
 const MOST: u32 = 1000;
@@ -43,10 +43,9 @@ pub fn serve(role: &Arc<CdnRole>) -> Result<(), Failure> {
 async fn stored(role: &CdnRole, wanted: CdnWanted) -> CdnStored {
     let (cache, node) = (Arc::clone(&role.cache), role.host.name().to_owned());
     let counts = cache.counts();
-    let reports_declined = role.host.control.state().format >= findings::FORMAT;
     let node = CdnNode {
         node,
-        declined: if reports_declined { cache.declined() } else { BTreeMap::new() },
+        declined: cache.declined(),
         hits: counts.hits,
         stale: counts.stale,
         misses: counts.misses,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use rung_admin::prometheus::gauge;
-use rung_api::soft::UnsavedFiles;
 use rung_api::{AppMetric, MetricValue};
 use rung_control_plane::State;
 use rung_host::cluster::protocol::LeaderRequest;
@@ -106,10 +105,8 @@ async fn report(role: &DbRole, app: &str, Slowed { name, cost, minutes }: Slowed
     tracing::warn!(role = "db", app, "{message}");
     let (node, app) = (role.host.name().to_owned(), app.to_owned());
     let event = LeaderRequest::RecordEvent { kind: "metric-slowed".into(), message, node, app };
-    if role.host.control.state().format >= UnsavedFiles::FORMAT {
-        // Without a leader, the log has the message.
-        drop(role.host.ask_leader(&event).await);
-    }
+    // Without a leader, the log has the message.
+    drop(role.host.ask_leader(&event).await);
 }
 
 impl Actor for Collector {

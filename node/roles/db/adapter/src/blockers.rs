@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_api::SqlSession;
 use rung_postgres_replicas::statements;
 use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 
@@ -30,10 +29,8 @@ impl Actor for Blockers {
     async fn handle(&mut self, (): (), _: &Context<()>) -> TaskResult {
         let DbRole { host, port, postgres, .. } = &*self.0;
         let mut sessions = Vec::new();
-        if host.control.state().format >= SqlSession::BLOCKERS_FORMAT {
-            sessions.extend(port.server().iter().flat_map(|it| it.embedded.activity.sessions()));
-            sessions.extend(Box::pin(statements::contended_sessions(postgres)).await);
-        }
+        sessions.extend(port.server().iter().flat_map(|it| it.embedded.activity.sessions()));
+        sessions.extend(Box::pin(statements::contended_sessions(postgres)).await);
         sessions.retain(|it| it.blocked > 0);
         // Soft state goes to every node, so it has only the worst blocker of each database.
         sessions.sort_by(|a, b| a.database.cmp(&b.database).then(b.blocked.cmp(&a.blocked)));

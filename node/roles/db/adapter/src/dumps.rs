@@ -12,8 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_api::soft::{CopyKind, CopyState};
-use rung_api::{BackupDone, DatabaseRole, RestoreReport};
-use rung_control_plane::state::formats::not_yet;
+use rung_api::{BackupDone, RestoreReport};
 use rung_host::cluster::protocol::STREAM_DUMP;
 use rung_host::machine::data_dir::disk_failure;
 use rung_postgres_replicas::backup as postgres;
@@ -32,7 +31,6 @@ use tokio::time::timeout;
 use crate::DbRole;
 use crate::requests::is_server;
 
-const FORMAT: u32 = 14;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same as the admin API's limit for a backup or restore.
@@ -95,9 +93,6 @@ pub async fn restore(
     path: PathBuf,
     keep_roles: bool,
 ) -> Result<RestoreReport, Failure> {
-    if keep_roles && role.host.control.state().format < DatabaseRole::FORMAT {
-        return Err(not_yet("--keep-roles", &[]));
-    }
     if keep_roles && !is_server(role, database) {
         return Err(Failure::new(Code::Precondition, "the embedded engine has no roles")
             .next("restore into a database that was created with `--engine postgres`"));
@@ -166,7 +161,7 @@ async fn restore_here(
 fn remote_primary(role: &DbRole, database: &str) -> Option<NodeId> {
     let (state, view) = (role.host.control.state(), role.host.view());
     let (node, _) = view.primary(state.database(database)?.shards.get(&0)?.group)?;
-    (node != role.host.id && state.format >= FORMAT).then_some(node)
+    (node != role.host.id).then_some(node)
 }
 
 /// Whether this node serves every shard of a database.

@@ -6,8 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{
-    DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, SqlSession, StatementTop,
-    UnsupportedStatement,
+    DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, StatementTop, UnsupportedStatement,
 };
 use rung_control_plane::state::DatabaseRecord;
 use rung_db::{Server, Unsupported};
@@ -20,8 +19,6 @@ use crate::DbRole;
 
 /// Statements that each node tells.
 const MOST: usize = 20;
-/// The first format with [`DatabaseTop::clients`].
-const CLIENTS_FORMAT: u32 = 21;
 const ASK: Duration = Duration::from_secs(3);
 
 /// Statements that are looked at for advice on keys.
@@ -35,17 +32,9 @@ pub fn wanted(body: &[u8]) -> usize {
 /// What this node has served since it started, with so many statements.
 pub async fn here(role: &DbRole, most: usize) -> DatabaseTop {
     let mut top = counted(role, most);
-    if let Some(server) =
-        role.port.server().filter(|_| role.host.control.state().format >= SqlSession::FORMAT)
-    {
+    if let Some(server) = role.port.server() {
         let activity = &server.embedded.activity;
         (top.sessions, top.past_blockers) = (activity.sessions(), activity.past_blockers());
-        if role.host.control.state().format < SqlSession::BLOCKERS_FORMAT {
-            top.sessions
-                .iter_mut()
-                .chain(&mut top.past_blockers)
-                .for_each(|it| it.locked_by = None);
-        }
         top.sessions.extend(Box::pin(statements::sessions(&role.postgres)).await);
     }
     top
@@ -115,10 +104,7 @@ fn counted(role: &DbRole, most: usize) -> DatabaseTop {
             .collect(),
         hot: state.databases.values().filter_map(|database| hot(&server, database)).collect(),
         replica_reads: server.proxy.replica_reads(role.host.name()),
-        clients: match state.format >= CLIENTS_FORMAT {
-            true => server.port.connections_by_user(),
-            false => Default::default(),
-        },
+        clients: server.port.connections_by_user(),
         ..DatabaseTop::default()
     }
 }

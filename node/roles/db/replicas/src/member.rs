@@ -129,8 +129,7 @@ pub async fn open_group(
         }
         false => match host.consensus.open(config.clone(), LedgerMachine(sender.clone())).await {
             Err(OpenError::Damaged { what, .. })
-                if host.control.state().format >= rung_control_plane::queries::storage::FORMAT
-                    && host.view().serving_primary(id).is_some_and(|node| node != host.id) =>
+                if host.view().serving_primary(id).is_some_and(|node| node != host.id) =>
             {
                 host.report_damage(&database, &what, true);
                 host.consensus.remove(id).await?;

@@ -60,9 +60,8 @@ impl Actor for CertificateFiles {
 impl CertificateFiles {
     async fn reconcile(&self) -> Result<(), Failure> {
         let state = self.host.control.state();
-        // Leaders older than format 11 give no keys to edges.
         let owns = |role| state.owns(self.host.id, role);
-        if !(owns(Role::Lb) || (owns(Role::Cdn) && state.format >= 11)) {
+        if !(owns(Role::Lb) || owns(Role::Cdn)) {
             return Ok(());
         }
         let issued = state.certificates.iter().filter(|(_, record)| record.issued.is_some());

@@ -14,8 +14,6 @@ use rung_transport::{IncomingCall, Lane};
 
 use crate::WebRole;
 
-/// The first cluster format with [`CONTAINER_NETWORK`].
-const FORMAT: u32 = 20;
 const TIMEOUT: Duration = Duration::from_secs(8);
 
 pub fn serve(role: &Arc<WebRole>) -> Result<(), Failure> {
@@ -30,7 +28,7 @@ pub fn serve(role: &Arc<WebRole>) -> Result<(), Failure> {
 pub async fn findings(role: &WebRole) -> Vec<Finding> {
     let (state, view) = (role.host.control.state(), role.host.view());
     let mut nodes = BTreeSet::from([role.host.id]);
-    for instance in state.instances.values().filter(|_| state.format >= FORMAT) {
+    for instance in state.instances.values() {
         let release =
             state.apps.get(&instance.app).and_then(|it| it.releases.get(&instance.release));
         let is_container = release

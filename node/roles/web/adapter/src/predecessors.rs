@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use rung_api::page::{FORMAT, PageResult};
+use rung_api::page::PageResult;
 use rung_control_plane::State;
 use rung_control_plane::decisions::instances::is_judged;
 use rung_control_plane::decisions::rollout::page::{self, Consequence};
@@ -33,10 +33,7 @@ pub fn serve(role: &Arc<WebRole>) -> Result<(), Failure> {
                 Ok(id) => request_page(&role, role.host.id, id).await,
                 Err(_) => None,
             };
-            Ok(Bytes::from(match role.host.control.state().format >= FORMAT {
-                true => encoding::encode(&result),
-                false => encoding::encode(&result.map(is_served)),
-            }))
+            Ok(Bytes::from(encoding::encode(&result)))
         }
     });
     role.host.serve_calls(service::INSTANCE_PAGE, "instance-page", handler)
@@ -95,7 +92,6 @@ async fn old_page(role: Arc<WebRole>, id: InstanceId) -> Option<PageResult> {
     join_all(requests).await.into_iter().flatten().max_by_key(|it| is_served(*it))
 }
 
-/// The only detail that nodes exchange before [`FORMAT`].
 fn is_served(result: PageResult) -> bool {
     matches!(result, PageResult::Status(..=499) | PageResult::LocalRedirect)
 }
@@ -105,11 +101,7 @@ async fn request_page(role: &WebRole, node: NodeId, id: InstanceId) -> Option<Pa
     if node != role.host.id {
         let (body, timeout) = (Bytes::from(encoding::encode(&id)), rung_web::health::TIMEOUT * 2);
         let call = role.host.mesh.call(node, Lane::Calls, service::INSTANCE_PAGE, body, timeout);
-        let response = call.await.ok()?;
-        return match encoding::decode(&response) {
-            Ok(Some(true)) => Some(PageResult::Status(200)),
-            _ => encoding::decode(&response).ok()?,
-        };
+        return encoding::decode(&call.await.ok()?).ok()?;
     }
     let state = role.host.control.state();
     let instance = state.instances.get(&id)?;

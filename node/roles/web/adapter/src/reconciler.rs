@@ -175,7 +175,7 @@ impl Reconciler {
                 .and_then(|it| it.builds.get(&self.role.platform).or(it.builds.values().next()));
             let previous = built.map(|it| it.layers.clone()).unwrap_or_default();
             let current = current.map(|release| release.layers(&self.role.platform));
-            let build = BuildContext { format: state.format, current, previous };
+            let build = BuildContext { current, previous };
             let mut manifest = release.manifest.clone();
             if let RunKind::Cron { name } = &run.kind
                 && let Some(job) = manifest.cron.get_mut(name)

@@ -78,9 +78,7 @@ impl Actor for Retention {
             let message = format!("{node} deleted web/retained/{name} early to free space{rest}");
             let event =
                 LeaderRequest::RecordEvent { kind: "files-evicted".into(), message, node, app };
-            if self.host.control.state().format < UnsavedFiles::FORMAT
-                || self.host.ask_leader(&event).await.is_err()
-            {
+            if self.host.ask_leader(&event).await.is_err() {
                 break;
             }
             if is_evicted {
@@ -166,7 +164,7 @@ impl Inventory {
             self.running = reports.filter(|it| it.count > 0 || !it.inherited.is_empty()).collect();
             self.next_scan = Some(Instant::now() + interval.min(MAX_INTERVAL));
         }
-        let stopped = self.stopped.values().filter(|_| state.format >= UnsavedFiles::FORMAT);
+        let stopped = self.stopped.values();
         let mut all = Vec::from_iter(self.running.iter().chain(stopped.map(|it| &it.0)).cloned());
         all.sort_by_key(|it| (!it.has_data, it.expires_ms.map(Reverse)));
         all.truncate(MAX_REPORTS);

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use rung_api::soft::UnsavedFiles;
 use rung_api::{Finding, Severity};
 use rung_bundle::manifest::PlannedMount;
-use rung_bundle::manifest::project::{Declared, STAGING, volume_key};
+use rung_bundle::manifest::project::{STAGING, volume_key};
 use rung_control_plane::queries::own_files;
 use rung_control_plane::state::words::utc;
 use rung_control_plane::{State, View};
@@ -131,9 +131,6 @@ pub async fn current(
     dirs: &[PlannedMount],
 ) -> Result<Vec<UnsavedFiles>, Failure> {
     let (state, view) = (host.control.state(), host.view());
-    let is_project = matches!(dirs, [PlannedMount::Service { .. }, ..]);
-    let format = if is_project { Declared::FORMAT } else { UnsavedFiles::FORMAT };
-    let dirs = if state.format >= format { dirs } else { &[] };
     let adopts = dirs.iter().any(|it| is_new(it, app, &state));
     let hosts = |node: NodeId| state.instances_of(app).any(|it| it.node == node);
     let nodes = state.nodes.keys().filter(|it| adopts || view.is_up(**it) && hosts(**it));
@@ -161,9 +158,6 @@ async fn scan_node(
 ) -> Option<Vec<UnsavedFiles>> {
     if node == host.id {
         return tokio::time::timeout(SCAN_TIMEOUT, scan(host, app.into(), dirs.into())).await.ok();
-    }
-    if host.control.state().format < 16 {
-        return None;
     }
     let body: Vec<u8> = if dirs.is_empty() { app.into() } else { encoding::encode(&(app, dirs)) };
     let call =
@@ -203,16 +197,13 @@ pub fn warnings<'a>(
         *count += report.count;
         examples.extend(report.examples.iter().cloned());
     }
-    let retention = match state.format >= UnsavedFiles::FORMAT {
-        true => format!(" (its node retains a copy for {} days)", UnsavedFiles::RETENTION_DAYS),
-        false => String::new(),
-    };
+    let days = UnsavedFiles::RETENTION_DAYS;
     let describe = |(app, (count, examples)): (&str, (u64, BTreeSet<String>))| {
         let examples = choose_examples(examples);
         let files = if count == 1 { "1 file".to_owned() } else { format!("{count} files") };
         let message = format!(
             "{app} has written {files} into its own folder, which other instances do not see and \
-             every deploy, restart or change of variables discards{retention}: {}",
+             every deploy, restart or change of variables discards (its node retains a copy for {days} days): {}",
             examples.join(", ")
         );
         let next = match state.apps.get(app).and_then(|it| it.manifest()?.project.as_ref()) {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use rung_admin::{Answer, RoleRequest};
 use rung_api::endpoints::WorkerApi;
 use rung_api::{Finding, Scaling};
-use rung_control_plane::decisions::formats;
 use rung_control_plane::queries::backlogs;
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
@@ -43,14 +42,6 @@ impl WorkerRole {
 
     /// Why there are as many processes of each kind as there are: who chooses that knows.
     async fn scaling(&self) -> Result<Vec<Scaling>, Failure> {
-        let state = self.host.control.state();
-        if state.format < Role::Worker.format() {
-            let waited_for = formats::waited_for(&state, &self.host.view());
-            return Err(rung_control_plane::state::formats::not_yet(
-                "process autoscaling",
-                &waited_for,
-            ));
-        }
         match self.host.ask_leader(&LeaderRequest::Scaling).await? {
             LeaderAnswer::Scaling(groups) => Ok(groups),
             _ => Err(Failure::new(Code::Internal, "unexpected response from the leader")),

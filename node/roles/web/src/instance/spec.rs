@@ -72,8 +72,6 @@ pub struct RunSpec {
 /// What a build needs from the control state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BuildContext {
-    /// The cluster format.
-    pub format: u32,
     /// The layers of the app's current release on this platform, if it has a current release.
     pub current: Option<Vec<Digest>>,
     /// The layers of a build of that release, from another platform if this one has none.

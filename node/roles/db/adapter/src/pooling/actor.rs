@@ -107,7 +107,7 @@ impl Pools {
 /// The budgets that are too small to give every node the maximum.
 fn scarce_budgets(state: &State) -> Vec<(PoolId, Budget)> {
     let mut budgets = Vec::new();
-    for database in state.sql_databases().filter(|_| state.format >= PoolDemand::FORMAT) {
+    for database in state.sql_databases() {
         let (name, max) = (&database.name, max_connections(database));
         let Some(db) = state.apps.get(name).and_then(|app| app.manifest()?.db) else { continue };
         if db.pool.is_some_and(|pool| pool.size.is_none()) {

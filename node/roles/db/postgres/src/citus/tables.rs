@@ -32,13 +32,8 @@ const UNTRACKED_POLICIES: &str = r#"
 impl Session {
     /// Distributes a table, together with the pending reference tables.
     ///
-    /// Citus rebuilds and restricts every table that foreign keys tie to a reference table. With
-    /// `may_defer`, such a reference table is pending until the first table or schema is sharded.
-    pub async fn distribute(
-        &self,
-        request: &TableSpreadRequest,
-        may_defer: bool,
-    ) -> Result<(), Failure> {
+    /// Citus rebuilds and restricts every table that foreign keys tie to a reference table. Such a reference table is pending until the first table or schema is sharded.
+    pub async fn distribute(&self, request: &TableSpreadRequest) -> Result<(), Failure> {
         let mut conversion = self.plan_table(request).await?;
         let schema = Schema::read(self).await?;
         let table = schema.find(&request.table)?;
@@ -57,7 +52,7 @@ impl Session {
             {
                 conversion.add(pending, &TableSpread::Reference);
             }
-        } else if may_defer && has_links && !table.is_managed {
+        } else if has_links && !table.is_managed {
             return self.defer_reference(table).await;
         }
         self.check_policy_settings(&conversion.tables).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rung_control_plane::state::DatabaseRecord;
-use rung_control_plane::state::citus::{CitusJob, UNDO_FORMAT};
+use rung_control_plane::state::citus::CitusJob;
 use rung_postgres::citus::{Login, Placements, Session};
 use rung_proto::{Code, Failure};
 use tokio::time::{sleep, timeout};
@@ -85,10 +85,7 @@ async fn step(
             app.share_objects().await?;
             superuser.enable_two_phase_commit().await.map(|()| true)?
         }
-        CitusJob::Distribute(request) => {
-            let may_defer = replicas.host.control.state().format >= UNDO_FORMAT;
-            Box::pin(app.distribute(request, may_defer)).await.map(|()| true)?
-        }
+        CitusJob::Distribute(request) => Box::pin(app.distribute(request)).await.map(|()| true)?,
         CitusJob::DistributeSchemas => Box::pin(app.distribute_schemas()).await?,
         CitusJob::Fill { shard, from } => {
             join(replicas, database, &superuser, *shard).await?;

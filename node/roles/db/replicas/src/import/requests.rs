@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rung_api::Severity;
 use rung_api::import::{
-    EXCLUSION_FORMAT, FORMAT, ImportOptions, ImportPhase as Phase, ImportPlan, ImportProgress,
+    EXCLUSION_FORMAT, ImportOptions, ImportPhase as Phase, ImportPlan, ImportProgress,
     ImportRequest, ImportStatus,
 };
 use rung_control_plane::queries::databases::postgres::upgrade::group;
@@ -121,9 +121,6 @@ pub fn plan<'a>(
 ) -> BoxFuture<'a, Result<ImportPlan, Failure>> {
     Box::pin(async move {
         let state = replicas.host.control.state();
-        if state.format < FORMAT {
-            return Err(not_yet("an import", &[]));
-        }
         if let ImportRequest::Start { .. } = request {
             match state.database(database) {
                 Some(record) => check_target(record)?,
