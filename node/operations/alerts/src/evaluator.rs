@@ -34,7 +34,7 @@ impl Evaluator {
     pub fn evaluate(&mut self, inputs: Inputs<'_>) -> Vec<AlertCommand> {
         let (state, now_ms) = (inputs.state, inputs.view.now_ms);
         let mut commands = Vec::new();
-        for rule in AlertRule::ALL.into_iter().filter(|rule| rule.format() <= state.format) {
+        for rule in AlertRule::ALL {
             let settings = state.alerting.rule(rule);
             let verdicts = match settings.enabled {
                 true => rules::evaluate(rule, settings, inputs, &mut self.backlogs),

@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use rung_api::BackupProgress;
-use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 
 const MAX_PROBLEM_CHARS: usize = 400;
@@ -24,9 +23,7 @@ impl Reporter {
 
     /// The uploaded restore point `point_ms` has everything acknowledged before `through_ms`.
     pub fn complete(&mut self, through_ms: u64, point_ms: u64) {
-        if self.host.control.state().format >= PARTIAL_FORMAT {
-            self.progress.point_ms = self.progress.point_ms.max(Some(point_ms));
-        }
+        self.progress.point_ms = self.progress.point_ms.max(Some(point_ms));
         self.progress.complete_ms = self.progress.complete_ms.max(Some(through_ms));
         self.progress.problem = None;
         self.publish();

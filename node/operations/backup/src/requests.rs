@@ -4,7 +4,6 @@ use bytes::Bytes;
 use rung_admin::RoleRequest;
 use rung_api::endpoints::BackupApi;
 use rung_api::{BackupClaim, BackupSetup, BackupStatus};
-use rung_control_plane::decisions::formats;
 use rung_control_plane::plans::no_backups;
 use rung_host::handle::role::respond;
 use rung_host::machine::clock::now_ms;
@@ -13,8 +12,6 @@ use rung_repository::Repository;
 
 use crate::peers::{self, PEER_TIMEOUT, PeerRequest};
 use crate::{Backups, Catalog, restore, status};
-
-const BACKUPS_SINCE: u32 = 10;
 
 pub(crate) async fn answer(
     backups: &Backups,
@@ -41,10 +38,6 @@ pub(crate) fn current(backups: &Backups) -> BackupStatus {
 /// A `keep_ms` of 0 means that the operator has not specified the retention.
 async fn claim(backups: &Backups, setup: BackupSetup) -> Result<BackupClaim, Failure> {
     let state = backups.host.control.state();
-    if state.format < BACKUPS_SINCE {
-        let waited_for = formats::waited_for(&state, &backups.host.view());
-        return Err(rung_control_plane::state::formats::not_yet("an off-site backup", &waited_for));
-    }
     let cluster = &state.cluster;
     let repository =
         Repository::claim(&setup.target, &setup.secrets, cluster.id, &cluster.name).await?;

@@ -16,7 +16,6 @@ mod selection;
 
 use rung_api::{AppRestoreRequest, ChangeAnswer};
 use rung_control_plane::plans::no_backups;
-use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_host::Host;
 use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
 use rung_proto::{Code, Failure};
@@ -94,7 +93,7 @@ pub(crate) async fn request(
         return Ok(plan);
     }
     let state = host.control.state();
-    if state.format >= PARTIAL_FORMAT && !state.apps.contains_key(&request.restore.name) {
+    if !state.apps.contains_key(&request.restore.name) {
         bundles::omit_damaged(&repository, &mut request.restore).await?;
     }
     if copy.is_some() {

@@ -133,7 +133,6 @@ async fn delete_all(folder: &Repository) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use rung_control_plane::state::restore::PARTIAL_FORMAT;
     use rung_control_plane::{Machine, Proposal};
 
     use super::*;
@@ -150,7 +149,7 @@ mod tests {
         const DAY_MS: u64 = 86_400_000;
         let record = r#"{"target": {"url": "/b"}, "keep_ms": 900, "revision": 1, "since_ms": 0}"#;
         let mut machine = Machine::default();
-        machine.state.format = PARTIAL_FORMAT;
+        machine.state.format = rung_proto::format::FORMAT;
         machine.state.backup = serde_json::from_str(record).unwrap();
         // Another period restarts the delay, but a repeated request does not.
         for (at_ms, keep_ms) in [(10, 600), (20, 60), (30, 60)] {

@@ -7,7 +7,6 @@ use rung_api::TrialRestore;
 use rung_control_plane::Command;
 use rung_control_plane::queries::restore::is_damage;
 use rung_control_plane::state::command::BackupCommand;
-use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_control_plane::state::{BackupRecord, DatabaseRecord, StoreKind};
 use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, NodeId};
@@ -27,8 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const START_DELAY: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_PROBLEMS: usize = 16;
-/// The cluster format whose nodes serve [`PeerRequest::Sample`].
-const SAMPLE_FORMAT: u32 = 20;
 
 pub(crate) fn spec(
     backups: &Backups,
@@ -82,8 +79,7 @@ impl Actor for Trial {
         let is_due = is_due(control.state().backup.as_ref().map(due_ms), self.started.elapsed());
         let is_requested = matches!(message, Message::Requested);
         if is_due || is_requested {
-            let is_complete = is_requested || control.state().format < SAMPLE_FORMAT;
-            let coverage = if is_complete { Coverage::Complete } else { Coverage::Sample };
+            let coverage = if is_requested { Coverage::Complete } else { Coverage::Sample };
             let (revision, trial) = (self.target.revision, self.run(coverage).await);
             let command = Command::Backup(BackupCommand::RecordTrial { revision, trial });
             if control.propose(command, "", None).await.is_err() {
@@ -194,7 +190,7 @@ impl Trial {
         let Err(failure) = result else { return result };
         let repair = if failure.code == Code::DataLoss {
             "the files that the bucket can read were uploaded again"
-        } else if is_damage(&failure) && host.control.state().format >= PARTIAL_FORMAT {
+        } else if is_damage(&failure) {
             peers::broadcast(host, &PeerRequest::Repair { store: store.to_owned() }).await;
             "a new base backup was requested"
         } else {

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use rung_control_plane::state::restore::PARTIAL_FORMAT;
 use rung_proto::Failure;
 use rung_repository::Repository;
 use serde::{Deserialize, Serialize};
@@ -58,7 +57,7 @@ pub(crate) async fn upload(
             current.extend(reported.max(uploaded.get(&folder).copied()).map(|it| (folder, it)));
         }
     }
-    if state.format >= PARTIAL_FORMAT && current != *uploaded {
+    if current != *uploaded {
         repository.put(NAME, rung_host::handle::role::json(&current)?).await?;
         *uploaded = current;
     }

@@ -17,8 +17,6 @@ use crate::Recorder;
 use crate::placement::Holders;
 use crate::report::Report;
 
-/// The first format in which nodes record history.
-const SINCE_FORMAT: u32 = 12;
 /// Shorter than the time between two samples.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,13 +38,11 @@ enum PeerRequest {
     Report,
 }
 
-/// The other nodes that appear to be up and are new enough to record history.
+/// The other nodes that appear to be up  and have published their state.
 pub fn reachable(host: &Host) -> Vec<NodeId> {
     let (members, others) =
         (host.membership.view(), Arc::clone(&host.soft.watch_others().borrow()));
-    let records = |node: &NodeId| {
-        *node != host.id && others.get(node).is_some_and(|soft| soft.format >= SINCE_FORMAT)
-    };
+    let records = |node: &NodeId| *node != host.id && others.contains_key(node);
     members.active().map(|member| member.node).filter(records).collect()
 }
 

@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use rung_host::Host;
 use rung_proto::NodeId;
 
-/// The first format in which only some nodes store everything, and frames may be larger.
-const FORMAT: u32 = 15;
 const MAX_HOLDERS: usize = 5;
 /// A holder that is down for this long is replaced until it returns.
 const GRACE_MS: u64 = 60_000;
@@ -21,7 +19,7 @@ impl Holders {
         let mut nodes =
             Vec::from_iter(state.nodes.values().filter(|it| !view.is_gone(it.id, GRACE_MS)));
         nodes.sort_by_key(|node| (node.joined, node.id));
-        let is_limited = state.format >= FORMAT && nodes.len() > MAX_HOLDERS;
+        let is_limited = nodes.len() > MAX_HOLDERS;
         Self(is_limited.then(|| choose(nodes.iter().map(|node| (node.id, node.dc.as_str())))))
     }
 
@@ -43,15 +41,6 @@ fn choose<'a>(nodes: impl Iterator<Item = (NodeId, &'a str)>) -> Vec<NodeId> {
     }));
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().take(MAX_HOLDERS).map(|(_, node)| node).collect()
-}
-
-/// The largest frame that every node accepts.
-pub fn max_frame_bytes(host: &Host) -> usize {
-    if host.control.state().format >= FORMAT {
-        rung_series::MAX_FRAME_BYTES
-    } else {
-        rung_series::DEFAULT_FRAME_BYTES
-    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
 use rung_series::{Sampler, until_next_sample};
 
 use crate::markers;
-use crate::placement::{Holders, max_frame_bytes};
+use crate::placement::Holders;
 use crate::{Recorder, peers};
 
 /// Older events were recorded before this actor started, or by other nodes.
@@ -64,7 +64,7 @@ impl Actor for SamplerActor {
         self.mark(now_ms);
         let frames = self.sampler.sample(&page, now_ms, self.started.elapsed());
         if !frames.is_empty() {
-            let max_bytes = max_frame_bytes(&self.recorder.host);
+            let max_bytes = rung_series::MAX_FRAME_BYTES;
             self.publish(frames.iter().map(|it| it.encode_within(max_bytes).into()).collect())
                 .await;
         }

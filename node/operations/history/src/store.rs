@@ -10,7 +10,7 @@ use rung_series::{SETTLE_MS, Store, until_next_sample};
 use tokio::task::{JoinError, spawn_blocking};
 
 use crate::report::Report;
-use crate::{DIRECTORY, Recorder, markers, placement};
+use crate::{DIRECTORY, Recorder, markers};
 
 const MAX_DISK_BYTES: u64 = 512 << 20;
 const TICKS_PER_MAINTENANCE: u64 = 6;
@@ -95,10 +95,8 @@ impl StoreActor {
         let searches = self.ticks < FIRST_TICKS || self.ticks.is_multiple_of(TICKS_PER_SEARCH);
         self.ticks += 1;
         let mut report: Report = self.recorder.report.borrow().clone();
-        let max_frame_bytes = placement::max_frame_bytes(&self.recorder.host);
         let update = move |store: &mut Store| {
             if maintains {
-                store.max_frame_bytes = max_frame_bytes;
                 store.maintain(now_ms(), is_clock_steady);
             }
             report.update(store, &cluster, &balancers, searches, now_ms());

@@ -15,7 +15,6 @@ use rung_api::{
 use rung_control_plane::decisions::formats;
 use rung_control_plane::queries::losses::{Loss, costs, think_through};
 use rung_control_plane::state::idempotency::IdempotencyKey;
-use rung_control_plane::state::passwords;
 use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
 use rung_host::handle::role::unknown_request;
 use rung_proto::trace::TraceId;
@@ -99,24 +98,12 @@ impl NodeBackend {
 
 fn required_format(change: &Change) -> Option<(&'static str, u32)> {
     match change {
-        Change::RotatePasswords { .. } => Some(("rotating passwords", passwords::FORMAT)),
-        Change::Restart { .. } => {
-            Some(("restarting an app", rung_control_plane::plans::RESTART_FORMAT))
-        }
         Change::RestartDatabase { .. } => {
             Some(("restarting a database", rung_control_plane::state::formats::DB_RESTART_FORMAT))
         }
         Change::SetRedisUrl { .. } => {
             Some(("changing a Redis URL", rung_control_plane::state::redis_urls::FORMAT))
         }
-        Change::SetBlocked { .. } => {
-            Some(("blocking addresses", rung_control_plane::state::formats::BLOCK_FORMAT))
-        }
-        Change::SetEnv { no_rollback: true, .. } => Some(("--no-rollback", rung_api::page::FORMAT)),
-        Change::DatabaseRole { .. } => {
-            Some(("a further login or role", rung_api::DatabaseRole::FORMAT))
-        }
-        Change::RemoveVolume { .. } => Some(("removing a volume", 18)),
         _ => None,
     }
 }

@@ -17,8 +17,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The first cluster format with operators.
-const OPERATORS_SINCE: u32 = 11;
 /// How long a node that is cut off from the control group may still accept a revoked token.
 const LEASE: Duration = Duration::from_secs(60);
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
@@ -45,9 +43,7 @@ impl RemoteAccess {
 async fn renew_lease(host: Arc<Host>, lease: watch::Sender<Option<Instant>>) -> TaskResult {
     loop {
         let began = Instant::now();
-        // An older leader does not know the request.
-        let is_confirmed = host.control.state().format >= OPERATORS_SINCE
-            && timeout(RENEW_INTERVAL, catch_up(&host)).await == Ok(true);
+        let is_confirmed = timeout(RENEW_INTERVAL, catch_up(&host)).await == Ok(true);
         if is_confirmed {
             lease.send_replace(Some(began));
         }

@@ -67,7 +67,7 @@ fn cluster(me: NodeId, state: &State, view: &View) -> Cluster {
         have: u32::try_from(have).unwrap_or(u32::MAX),
     };
     let mut roles = BTreeMap::new();
-    for role in Role::known_in(state.format) {
+    for role in Role::ALL {
         let have = owners(role, state, view).len();
         let want = match rules(role).owners {
             Owners::Processes { .. } => have,
@@ -176,7 +176,7 @@ fn warnings(state: &State, view: &View) -> Vec<String> {
             waited_for.join("; ")
         ));
     }
-    for role in Role::known_in(state.format) {
+    for role in Role::ALL {
         let least = rules(role).warn_below;
         match owners(role, state, view).iter().filter(up).count() {
             have if have >= least => {}

@@ -17,7 +17,6 @@ use crate::node::Node;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Of a busy app, only the newest requests are read.
 const MAX_REQUESTS: u32 = 2_000;
-const OVERDUE_FORMAT: u32 = 19;
 const SHOWN_ROUTES: usize = 5;
 const SEARCHED_LINES: u32 = 200;
 const SHOWN_LINES: usize = 12;
@@ -74,7 +73,7 @@ async fn judge(node: &Node, watching: Watching<'_>, state: &State) {
             LogSearch {
                 app,
                 requests: true,
-                overdue: state.format >= OVERDUE_FORMAT,
+                overdue: true,
                 lines: MAX_REQUESTS,
                 since_ms,
                 until_ms,

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_control_plane::State;
-use rung_control_plane::state::PublicAddress;
 use rung_host::Host;
 use rung_host::cluster::follow;
 use rung_host::cluster::protocol::LeaderRequest;
@@ -116,7 +115,6 @@ async fn announce(node: Arc<Host>) -> TaskResult {
 
 fn is_announced(node: &Host, state: &State) -> bool {
     let Some(record) = state.nodes.get(&node.id) else { return false };
-    let has_addresses =
-        state.format < PublicAddress::FORMAT || record.addresses == node.addresses.recorded;
+    let has_addresses = record.addresses == node.addresses.recorded;
     record.incarnation > node.incarnation || record.incarnation == node.incarnation && has_addresses
 }

@@ -16,7 +16,6 @@ use crate::machine::findings::finding;
 
 /// Clocks of two nodes may differ by so much.
 pub const MAX_CLOCK_SKEW_MS: u64 = 60_000;
-const FORMAT: u32 = 16;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const WARNING_MS: u64 = 1000;
 
@@ -41,7 +40,7 @@ pub(crate) async fn is_confirmed(cluster: &Cluster, state: &State, view: &View) 
 
 async fn read_all(cluster: &Cluster, state: &State, view: &View) -> Vec<Option<Reading>> {
     let mut calls = Vec::new();
-    for node in state.nodes.values().filter(|it| state.format >= FORMAT && view.is_up(it.id)) {
+    for node in state.nodes.values().filter(|it| view.is_up(it.id)) {
         calls.push(read(cluster, node.id, node.name.clone()));
     }
     join_all(calls).await

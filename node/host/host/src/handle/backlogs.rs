@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rung_api::backlog::{ARRIVALS_FORMAT, Backlog, BacklogStatus, MAX_NAME_BYTES, Sample};
+use rung_api::backlog::{Backlog, BacklogStatus, MAX_NAME_BYTES, Sample};
 use rung_api::soft::CopyKind;
 use rung_control_plane::state::{AppRecord, StoreKind};
 use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
@@ -127,7 +127,6 @@ impl<M: Meter> Actor for Sampler<M> {
             };
             let error = result.as_ref().err().map(ToString::to_string);
             let mut sample = result.unwrap_or_default();
-            sample.arrived = sample.arrived.filter(|_| state.format >= ARRIVALS_FORMAT);
             let workers = state.processes_of(&app.name, Some(worker.as_str()));
             let consumers = u32::try_from(workers.filter(|it| !it.drain).count())?;
             for queue in &mut sample.queues {

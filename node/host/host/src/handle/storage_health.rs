@@ -19,7 +19,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rung_api::Finding;
 use rung_api::soft::{Reversions, StorageFault};
-use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{Inbox, Reply};
 use rung_transport::{IncomingCall, join_request};
@@ -111,10 +110,8 @@ impl Host {
 
 /// Starts the actor. If a peer is up, waits briefly for its verdict before any replica is opened.
 pub async fn start(host: &Arc<Host>, has_peer: bool) -> Result<(), Failure> {
-    let (state, verified) = (host.control.watch_state(), host.storage_health.verified_by.clone());
-    host.consensus.guard_elections(move |peer| {
-        state.borrow().format < FORMAT || verified.borrow().contains(&peer)
-    });
+    let verified = host.storage_health.verified_by.clone();
+    host.consensus.guard_elections(move |peer| verified.borrow().contains(&peer));
     let here = Arc::clone(host);
     let serve = rung_runtime::service(move |call: IncomingCall| {
         let host = Arc::clone(&here);

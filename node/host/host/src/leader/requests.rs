@@ -30,7 +30,7 @@ use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::{
     ACME_PURPOSE, CA_PURPOSE, Hash, Secrets, certificate_purpose, token_id,
 };
-use rung_control_plane::state::{NodeRecord, PublicAddress, formats, release_history};
+use rung_control_plane::state::{NodeRecord, PublicAddress, formats};
 use rung_control_plane::{Answer, Command, State, plan as plan_change};
 use rung_membership::Membership;
 use rung_proto::format::OLDEST_LIVE;
@@ -122,7 +122,7 @@ impl LeaderRequests {
             } => {
                 formats::refuse_older(format, &version, &self.control.state())
                     .map_err(ProposeFailure::Refused)?;
-                let addresses = self.recordable(addresses);
+                let addresses = Self::recordable(addresses);
                 let update = Command::UpdateNode {
                     node,
                     incarnation,
@@ -274,9 +274,7 @@ impl LeaderRequests {
         let Some(mut new) = planned else {
             return Ok(LeaderAnswer::Change(ChangeAnswer::Nothing { index: state.index }));
         };
-        if let Some(source) = &request.source
-            && state.format >= release_history::FORMAT
-        {
+        if let Some(source) = &request.source {
             rung_control_plane::plans::record_source(&mut new, source);
         }
         if request.dry_run {
@@ -463,11 +461,9 @@ impl LeaderRequests {
             .map_err(|error| internal(&error.to_string()))
     }
 
-    /// The public addresses to record for a node. It announces them again when the format rises.
-    fn recordable(&self, mut addresses: Vec<PublicAddress>) -> Vec<PublicAddress> {
-        let is_known = self.control.state().format >= PublicAddress::FORMAT;
-        // One for each IP version.
-        addresses.truncate(if is_known { 2 } else { 0 });
+    /// The public addresses to record for a node: one for each IP version.
+    fn recordable(mut addresses: Vec<PublicAddress>) -> Vec<PublicAddress> {
+        addresses.truncate(2);
         addresses
     }
 
@@ -494,7 +490,7 @@ impl LeaderRequests {
             mesh: joiner.mesh,
             admin: joiner.admin,
             public: joiner.public,
-            addresses: self.recordable(joiner.addresses.clone()),
+            addresses: Self::recordable(joiner.addresses.clone()),
             pins: joiner.pins.clone(),
             cordoned: false,
             draining: false,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rung_alerts::{Evaluator, Inputs, apps_to_examine, errors_query, has_quorum, traffic_query};
 use rung_api::{AlertRule, History};
-use rung_control_plane::state::AlertSettings;
 use rung_control_plane::{Command, State};
 use rung_host::cluster::control::ProposeFailure;
 use rung_proto::Failure;
@@ -47,7 +46,7 @@ impl Actor for Evaluation {
     async fn handle(&mut self, _: Evaluate, cx: &Context<Evaluate>) -> TaskResult {
         let host = &self.alerting.host;
         let previous_term = std::mem::take(&mut self.term);
-        if !host.leads() || host.control.state().format < AlertSettings::FORMAT {
+        if !host.leads() {
             return Ok(());
         }
         let traffic = traffic(&self.alerting, &host.control.state()).await;

@@ -23,8 +23,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 const MAX_ATTEMPTS: u32 = 5;
 /// Enough for an outage of at least an hour.
 const MAX_OUTAGE_ATTEMPTS: u32 = 1200;
-/// The format from which the report of a restored store can have a note.
-const NOTE_FORMAT: u32 = 21;
 
 pub(super) fn spec(backups: &Backups) -> ChildSpec {
     let backups = backups.clone();
@@ -75,10 +73,8 @@ impl Actor for Runner {
                 self.poll.set(RETRY_DELAY);
             }
             Message::Ended(id, Some(outcome)) => {
-                let has_notes = self.backups.host.control.state().format >= NOTE_FORMAT;
                 if let Some(job) = self.jobs.get_mut(&id) {
-                    job.note =
-                        outcome.as_ref().ok().filter(|_| has_notes).and_then(|it| it.note.clone());
+                    job.note = outcome.as_ref().ok().and_then(|it| it.note.clone());
                     job.outcome = Some(outcome.map(|it| it.at_ms));
                 }
             }

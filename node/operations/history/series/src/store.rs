@@ -31,8 +31,6 @@ const MAX_UNWRITTEN_BYTES: usize = 2 << 20;
 pub struct Store {
     directory: PathBuf,
     max_bytes: u64,
-    /// The limit on the frames that downsampling writes.
-    pub max_frame_bytes: usize,
     segments: BTreeMap<SegmentId, Segment>,
     /// By their start, so that the oldest is dropped first.
     unwritten: BTreeMap<(u64, SegmentId), Vec<u8>>,
@@ -58,7 +56,6 @@ impl Store {
         Self {
             directory: directory.to_owned(),
             max_bytes,
-            max_frame_bytes: crate::DEFAULT_FRAME_BYTES,
             segments,
             unwritten: BTreeMap::new(),
             write_error: None,

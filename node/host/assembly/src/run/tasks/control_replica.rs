@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rung_consensus::{GroupRole, GroupStatus};
-use rung_control_plane::queries::storage::FORMAT;
 use rung_host::Host;
 use rung_host::cluster::control::OUTDATED;
 use rung_host::handle::storage_health::DIVERGED;
@@ -105,7 +104,6 @@ async fn rebuild(host: &Host) -> TaskResult {
     let is_due = || {
         control.group().is_none()
             && control.leadership().voters.contains(&host.id)
-            && control.state().format >= FORMAT
             && control.accepted_generation().is_none()
             && !control.published().is_outdated()
             && !control.published().has_diverged.load(Ordering::Acquire)

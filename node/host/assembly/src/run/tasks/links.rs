@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rung_control_plane::state::Scheduling;
 use rung_host::Host;
 use rung_membership::MemberState;
 use rung_proto::{Incarnation, NodeId};
@@ -60,9 +59,6 @@ impl Actor for LinkMonitor {
 
     async fn handle(&mut self, _: Sample, _: &Context<Sample>) -> TaskResult {
         let host = &self.host;
-        if host.control.state().format < Scheduling::FORMAT {
-            return Ok(());
-        }
         let received: BTreeMap<NodeId, u64> =
             host.mesh.peers().iter().map(|link| (link.node, link.bytes_received)).collect();
         let (members, timeout) = (host.membership.view(), TIMEOUT + rung_sched::allowance());

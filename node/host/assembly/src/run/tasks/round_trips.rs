@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rung_control_plane::state::regions::Regions;
 use rung_host::Host;
 use rung_host::cluster::protocol::service;
 use rung_proto::NodeId;
@@ -67,7 +66,7 @@ impl RoundTrips {
             nodes.extend((nodes.len() < PROBES_PER_DC).then_some(node.id));
         }
         let measures = targets.remove(self.host.dc()).is_some_and(|it| it.contains(&self.host.id));
-        if measures && state.format >= Regions::FORMAT { targets } else { BTreeMap::new() }
+        if measures { targets } else { BTreeMap::new() }
     }
 
     /// Returns whether there was anything to measure.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rand::seq::IteratorRandom;
-use rung_control_plane::queries::storage::{FORMAT, needs_node};
+use rung_control_plane::queries::storage::needs_node;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult, Timer};
 use rung_transport::Lane;
@@ -173,7 +173,7 @@ impl Monitor {
         }
         self.apply_isolation();
         self.samples += elapsed;
-        if state.format >= FORMAT && state.nodes.len() > 1 {
+        if state.nodes.len() > 1 {
             self.history.peers.retain(|peer, _| !state.removed.contains_key(peer));
             if self.samples.is_multiple_of(SAMPLES_PER_HEARTBEAT) || self.durable.is_none() {
                 self.sync_heartbeat(cx);

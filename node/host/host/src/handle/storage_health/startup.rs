@@ -6,7 +6,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rand::seq::IteratorRandom;
 use rung_control_plane::State;
-use rung_control_plane::queries::storage::FORMAT;
 use rung_proto::{Code, Failure, Incarnation};
 use rung_transport::{NodeIdentity, identify_seed};
 use rung_wal::Wal;
@@ -34,7 +33,7 @@ pub async fn check(
     state: &State,
 ) -> Result<Option<Incarnation>, Failure> {
     let (me, ca) = (identity.peer().node, identity.ca_hash());
-    let peers = state.nodes.values().filter(|it| it.id != me && state.format >= FORMAT);
+    let peers = state.nodes.values().filter(|it| it.id != me);
     let ask = |peer| notify::<Contact>(peer, ca, Notice::Starting(me));
     let peers = peers.map(|it| it.mesh).sample(&mut rand::rng(), MAX_PEERS);
     let mut replies =

@@ -59,11 +59,8 @@ impl LeaderRequests {
         credential: &str,
         old: Option<&str>,
     ) -> Result<String, Failure> {
-        let id = match state.format >= rung_control_plane::state::passwords::FORMAT {
-            true => format!("#{:016x}", rand::random::<u64>()),
-            false => String::new(),
-        };
-        let password = access::password(&self.key()?, &format!("{credential}{id}"));
+        let id: u64 = rand::random();
+        let password = access::password(&self.key()?, &format!("{credential}#{id:016x}"));
         let verifier = match old.map(str::parse::<ScramVerifier>) {
             Some(Ok(old)) => old.successor(&password),
             _ => ScramVerifier::new(&password),

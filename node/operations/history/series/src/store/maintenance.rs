@@ -69,7 +69,7 @@ impl Store {
             }
         });
         if merged.header.covered_ms > self.covered_ms(header.tier, origin, start_ms) {
-            self.write(&merged.header, &merged.encode_within(self.max_frame_bytes));
+            self.write(&merged.header, &merged.encode_within(crate::MAX_FRAME_BYTES));
         }
     }
 
