@@ -60,6 +60,17 @@ KEYSPACE_LAYERS = {
 }
 # The same for the load balancer. A request passes from `accept` down to `forward`.
 LB_LAYERS = ["protocol", "config", "client", "state", "request", "forward", "admit", "route", "accept", "balancer"]
+# Only these files may depend on a format that no running cluster has.
+OLD_FORMAT_READERS = {
+    # What the entries of old control logs do.
+    "node/cluster/control-plane/src/apply/replay.rs",
+    "node/cluster/control-plane/src/state/limits.rs",
+    # How stored releases behave.
+    "node/cluster/control-plane/src/state/store_variables.rs",
+    "node/roles/web/adapter/src/reconciler.rs",
+    # The version of a log segment is not a cluster format.
+    "node/cluster/wal/src/segment.rs",
+}
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\br(#*)".*?"\1|'(?:\\.|[^'\\])'|"(?:\\.|[^"\\])*["]""", re.DOTALL
 )
@@ -167,6 +178,37 @@ def upward_calls(modules, layers=MODULES):
                 call = rf"\.{method}(\(|::<)|\b({owner}|Self)::{method}\b"
                 if owner in types and re.search(call, code[index]):
                     yield f"{name} calls {owner}::{method}"
+
+
+def old_format_gates(code, oldest_live):
+    """Comparisons with a format that every running cluster has, and constants that name one."""
+    name = r"\w*format\w*(?:\(\)|\.load\([\w:]+\))?"
+    patterns = [
+        rf"\b{name} *(?:[<>]=?|[=!]=) *(\d+)",
+        rf"\b(\d+) *(?:[<>]=?|[=!]=) *[\w.()]*{name}",
+        r"const (?:\w+_)?FORMAT(?:_\w+)?: u32 = (\d+)",
+    ]
+    matches = (match for pattern in patterns for match in re.finditer(pattern, code))
+    return [match[0] for match in matches if 1 < int(match[1]) <= oldest_live]
+
+
+class Formats(unittest.TestCase):
+    oldest_live = int(re.search(r"OLDEST_LIVE: u32 = (\d+)", (ROOT / "node/base/proto/src/format.rs").read_text())[1])
+
+    def test_only_the_readers_of_old_data_know_old_formats(self):
+        files = (file for top in ("node", "control") for file in (ROOT / top).rglob("*.rs"))
+        sources = (file for file in files if not re.search(r"tests|simulation", str(file.relative_to(ROOT))))
+        found = {
+            str(file.relative_to(ROOT)): gates
+            for file in sources
+            if (gates := old_format_gates(production_code(file.read_text()), self.oldest_live))
+        }
+        self.assertEqual({file: gates for file, gates in found.items() if file not in OLD_FORMAT_READERS}, {})
+
+    def test_each_form_of_a_gate_is_caught(self):
+        for code in ["state.format >= 14", "8 <= host.format()", "format.load(Relaxed) < 21", "const A_FORMAT: u32 = 6"]:
+            self.assertEqual(len(old_format_gates(code, 21)), 1, code)
+        self.assertEqual(old_format_gates("state.format >= 22 && format == 1", 21), [])
 
 
 class Layers(unittest.TestCase):

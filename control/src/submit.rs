@@ -16,17 +16,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Makes a change at most once.
 ///
 /// # Errors
-/// A refusal, or [`Code::OutcomeUnknown`] if the response was lost and the cluster has no
-/// idempotency keys or does not report the outcome within [`RETRY_TIMEOUT`].
+/// A refusal, or [`Code::OutcomeUnknown`] if the response was lost and the cluster does not
+/// report the outcome within [`RETRY_TIMEOUT`].
 pub async fn submit(
     screen: &Screen,
     client: &Client,
     request: &ChangeRequest,
 ) -> Result<ChangeAnswer, Failure> {
-    let key = if request.dry_run { None } else { client.fetch(GetIdempotencyKey).await? };
-    let Some(key) = key else {
+    if request.dry_run {
         return client.call(SubmitChange, request).await;
-    };
+    }
+    let key = client.fetch(GetIdempotencyKey).await?;
     let lost = match client.call(SubmitKeyedChange::new(&key), request).await {
         Err(failure) if failure.code == Code::OutcomeUnknown => failure,
         answered => return answered,

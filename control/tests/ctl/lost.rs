@@ -113,21 +113,6 @@ async fn a_failed_retry_is_not_reported_as_the_outcome_of_the_change() {
 }
 
 #[tokio::test]
-async fn exit_6_and_unknown_when_the_answer_of_a_node_without_keys_is_lost() {
-    let root = tempfile::tempdir().unwrap();
-    let listener = UnixListener::bind(root.path().join("admin.sock")).unwrap();
-    let server = tokio::spawn(async move {
-        respond(next_request(&listener).await.1, 200, "null").await;
-        assert_eq!(next_request(&listener).await.0, "POST /api/v1/operations");
-    });
-    let ran = finish(start(Some(root.path()), &["node", "drain", "n2"])).await;
-    server.await.unwrap();
-    assert_eq!(ran.code, 6, "{ran:?}");
-    assert!(ran.err.starts_with("error: it is not known whether the change was made\n"));
-    assert!(ran.err.contains("`ctl op ls`") && ran.err.contains("code: outcome-unknown"));
-}
-
-#[tokio::test]
 async fn a_lost_answer_to_a_question_is_only_unreachable() {
     let root = tempfile::tempdir().unwrap();
     let server = tokio::spawn({

@@ -66,17 +66,6 @@ impl AlertRule {
         }
     }
 
-    /// The cluster format that introduced the rule.
-    pub fn format(self) -> u32 {
-        match self {
-            Self::StorageFault => 18,
-            Self::ProcessDown | Self::StoreDown | Self::RoleDown => 16,
-            Self::LinkDown | Self::ToleranceLost => 15,
-            Self::LimitReached => 14,
-            _ => 12,
-        }
-    }
-
     pub fn defaults(self) -> RuleSettings {
         let (threshold, for_ms) = match self {
             Self::NodeDown
@@ -270,13 +259,6 @@ pub enum ReceiverKind {
     Teams,
     PagerDuty,
     Heartbeat,
-}
-
-impl ReceiverKind {
-    /// The cluster format that introduced the kind.
-    pub fn format(&self) -> u32 {
-        if matches!(self, Self::Webhook | Self::Mail { .. }) { 12 } else { 16 }
-    }
 }
 
 impl AlertEndpoint {

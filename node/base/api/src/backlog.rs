@@ -5,10 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::soft::QueueStatus;
 
-/// The first cluster format with backlogs.
-pub const FORMAT: u32 = 20;
-/// The first cluster format with [`Sample::arrived`].
-pub const ARRIVALS_FORMAT: u32 = 21;
 /// Maximum number of queues, or of keys of one kind, in a backlog.
 pub const MAX_NAMES: usize = 64;
 pub const MAX_NAME_BYTES: usize = 255;

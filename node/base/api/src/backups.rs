@@ -37,7 +37,7 @@ pub struct BackupSecrets {
     pub access_key_id: String,
     #[serde(default)]
     pub secret_access_key: String,
-    /// Only temporary credentials have one. Since format 14.
+    /// Only temporary credentials have one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_token: Option<String>,
 }
@@ -119,7 +119,7 @@ pub struct BackupProgress {
     pub revision: u64,
     /// The target has everything that was acknowledged before this time.
     pub complete_ms: Option<u64>,
-    /// The last uploaded restore point, which is earlier if the shard is idle. Since format 14.
+    /// The last uploaded restore point, which is earlier if the shard is idle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub point_ms: Option<u64>,
     /// Bytes on the node that wait for their upload.
@@ -134,7 +134,7 @@ pub struct TrialRestore {
     pub at_ms: u64,
     pub took_ms: u64,
     pub stores: u32,
-    /// Whether it read only a part of a large bucket. Since format 20.
+    /// Whether it read only a part of a large bucket.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sampled: bool,
     /// Empty if it succeeded.

@@ -127,7 +127,7 @@ pub struct CdnStored {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CdnNode {
     pub node: String,
-    /// By app, the responses that would have been cached with `[cdn]`. Since format 21.
+    /// By app, the responses that would have been cached with `[cdn]`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declined: BTreeMap<String, u64>,
     /// Requests that were answered from here.

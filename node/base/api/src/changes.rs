@@ -56,7 +56,7 @@ pub enum Change {
         app: String,
         set: BTreeMap<String, String>,
         unset: Vec<String>,
-        /// Keeps the new values even if the app fails with them. Since format 21.
+        /// Keeps the new values even if the app fails with them.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         no_rollback: bool,
     },

@@ -56,9 +56,6 @@ pub enum RoleNameError {
 }
 
 impl DatabaseRole {
-    /// The cluster format that introduced roles.
-    pub const FORMAT: u32 = 21;
-
     /// # Errors
     /// When `database` cannot have a further role of this name.
     pub fn check_name(name: &str, database: &str) -> Result<(), RoleNameError> {

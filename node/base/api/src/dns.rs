@@ -35,16 +35,6 @@ pub enum DnsChange {
     Remove { name: String, kind: Option<String> },
 }
 
-impl DnsChange {
-    /// The oldest cluster format whose nodes serve these records correctly.
-    pub fn format(&self) -> u32 {
-        match self {
-            Self::Import(new) | Self::Set(new) if new.iter().any(DnsRecord::is_generic) => 11,
-            _ => 4,
-        }
-    }
-}
-
 /// A zone file, or a single name, that a node is to read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

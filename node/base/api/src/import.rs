@@ -13,8 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Finding, Locale};
 
-/// The first cluster format with imports.
-pub const FORMAT: u32 = 21;
 /// The first one with [`ImportOptions::excluded_schemas`].
 pub const EXCLUSION_FORMAT: u32 = 22;
 

@@ -35,7 +35,7 @@ pub struct LogSearch {
     /// Apply `grep` to lines in which the app's secrets are masked. The node sets it for viewers.
     #[serde(skip_serializing_if = "Not::not")]
     pub grep_masked: bool,
-    /// Include the [`Outcome::Overdue`] lines of requests that had not ended. Since format 19.
+    /// Include the [`Outcome::Overdue`] lines of requests that had not ended.
     #[serde(skip_serializing_if = "Not::not")]
     pub overdue: bool,
 }

@@ -4,9 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The first format with these types, `health = "tcp"` and `ctl env --no-rollback`.
-pub const FORMAT: u32 = 21;
-
 /// The result of a request, after the redirects within the app.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

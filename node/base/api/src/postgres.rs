@@ -25,7 +25,7 @@ pub enum DatabaseUpgrade {
     },
     /// Deletes the retained version now.
     Finish,
-    /// Moves an embedded database to PostgreSQL under traffic. Since format 20.
+    /// Moves an embedded database to PostgreSQL under traffic.
     Engine,
 }
 

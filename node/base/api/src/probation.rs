@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first cluster format with probations.
-pub const FORMAT: u32 = 21;
-
 /// A worker that passes its probation without a crash has no report afterwards.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

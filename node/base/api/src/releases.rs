@@ -70,8 +70,12 @@ pub struct AppRun {
 pub enum PlannedMount {
     /// All processes see it at its own path.
     App(String),
-    /// Since format 20.
-    Service { name: String, is_web: bool, target: String, dir: String },
+    Service {
+        name: String,
+        is_web: bool,
+        target: String,
+        dir: String,
+    },
 }
 
 impl PlannedMount {

@@ -42,10 +42,6 @@ pub struct SqlSession {
 }
 
 impl SqlSession {
-    /// The cluster format from which nodes report and terminate sessions.
-    pub const FORMAT: u32 = 20;
-    /// The cluster format from which nodes publish blockers, and report [`Self::locked_by`].
-    pub const BLOCKERS_FORMAT: u32 = 21;
     /// A transaction that blocks no other is reported from this age on.
     pub const MIN_AGE_MS: u64 = 5_000;
     /// The maximum number that is reported for each server.

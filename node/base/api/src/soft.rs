@@ -247,11 +247,6 @@ pub struct PoolDemand {
     pub excess: usize,
 }
 
-impl PoolDemand {
-    /// The cluster format whose nodes report it.
-    pub const FORMAT: u32 = 20;
-}
-
 /// A fault of a node's disk or data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StorageFault {

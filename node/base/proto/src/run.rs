@@ -25,7 +25,7 @@ pub enum RunKind {
         name: String,
     },
     Console,
-    /// A console in a service of a Compose project. Since format 19.
+    /// A console in a service of a Compose project.
     ServiceConsole {
         name: String,
     },

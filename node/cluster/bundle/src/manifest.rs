@@ -112,13 +112,6 @@ pub struct Manifest {
     /// Queries of its database that give numbers, by their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub metrics: BTreeMap<String, String>,
-    /// Whether a duration is written in `min`, `h` or `d`. Nodes parse `rung.toml` again when
-    /// they unpack a bundle, and those older than format 8 reject these units.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_new_units: bool,
-    /// Whether a section has the key `strategy`, which nodes older than format 9 reject.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_strategy_key: bool,
     /// The lengths of the secrets that `ctl deploy` generates if they are unset.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env_random: BTreeMap<String, u8>,
@@ -164,9 +157,6 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The first cluster format with sandboxes.
-    pub const SANDBOX_FORMAT: u32 = 17;
-
     /// Whether its processes are isolated from the node's files and from other apps' ports.
     pub fn is_sandboxed(&self) -> bool {
         self.sandbox == Some(true)
@@ -208,18 +198,6 @@ impl Manifest {
         })
     }
 
-    fn needs_format_9(&self) -> bool {
-        self.web.needs_format_9()
-            || self.has_strategy_key
-            || self.workers.values().any(|worker| !worker.limits.is_empty())
-            || !self.env_refs.is_empty()
-            || !self.cron.is_empty()
-            || self.build.is_some()
-            || self.release.is_some()
-            || self.run.is_some()
-            || self.image.is_some()
-    }
-
     /// The queues that the app needs, if any.
     pub fn queues(&self) -> Option<Queue> {
         self.queue
@@ -243,60 +221,10 @@ impl Manifest {
         }
     }
 
-    /// The format that a cluster speaks at least when it may have this. Older nodes refuse
-    /// what they do not know in a `rung.toml`, and forget it in a record.
+    /// The format that a cluster must have for this, or 1 if the previous release knows all of it.
+    /// Its nodes refuse unknown keys of a `rung.toml`, and drop them from a record.
     pub fn format(&self) -> u32 {
-        let web = &self.web;
-        let is_new = self.queues().is_some()
-            || web.idle_timeout_ms.is_some()
-            || web.buffer_bytes.is_some()
-            || web.start_timeout_ms.is_some();
-        let on_postgres = self.db.as_ref().is_some_and(|db| db.engine.is_some());
-        let is_newest =
-            self.cache.is_some() || on_postgres || self.cdn.is_some() || self.files.is_some();
-        let is_new_cache = |cache: Cache| cache.scope == CacheScope::Cluster || cache.headroom > 0;
-        match (is_newest, is_new) {
-            _ if self.persist_files.is_some() => 22,
-            _ if self.db_login_is_owner => Self::OWNER_LOGIN_FORMAT,
-            _ if self.db_login.is_some() => rung_api::DatabaseRole::FORMAT,
-            _ if self.has_static_rules_or_image() => 21,
-            _ if self.workers.values().any(|it| it.auto_rollback.is_some()) => 21,
-            _ if web.port_check => rung_api::page::FORMAT,
-            _ if self.backlogs().next().is_some() => rung_api::backlog::FORMAT,
-            _ if self.project.is_some() => project::Project::FORMAT,
-            _ if web.serve.is_some() || self.db.is_some_and(|db| db.consistency.is_some()) => 19,
-            _ if self.db.is_some_and(|db| db.transaction_reads) => 19,
-            _ if web.request_queue.is_some() || web.auto_rollback.is_some() => 18,
-            _ if self.db.is_some_and(|db| db.replica_reads) => 18,
-            _ if self.env_refs.values().any(|it| it.template.is_some()) => 18,
-            _ if !self.env_required.is_empty() => 18,
-            _ if self.image.as_ref().is_some_and(|image| image.has_new_keys) => 18,
-            _ if self.sandbox.is_some() => Self::SANDBOX_FORMAT,
-            _ if self.has_page_or_build_hooks() => 17,
-            _ if self.db.is_some_and(|db| !db.limits.is_empty()) => 17,
-            _ if web.service.is_some() || self.services.is_some() || self.ttl_ms.is_some() => 16,
-            _ if self.volume.is_some() => Volume::FORMAT,
-            _ if self.has_check_or_scheme() => 16,
-            _ if !self.env_random.is_empty() => 16,
-            _ if self.files.as_ref().is_some_and(Files::is_whole_folder) => 16,
-            _ if self.db.is_some_and(|db| db.pool.is_some()) => 15,
-            _ if self.bucket.as_ref().is_some_and(|it| it.honor_private_acl.is_some()) => 14,
-            _ if web.routing.as_ref().is_some_and(|it| it.connections_per_ip.is_some()) => 14,
-            _ if self.cache.is_some_and(Cache::needs_format_12) => 12,
-            _ if self.redis.is_some() => 12,
-            _ if web.proxy.is_some() => 11,
-            _ if self.has_static_site_keys() => 11,
-            _ if self.bucket.is_some() => 10,
-            _ if self.needs_format_9() => 9,
-            _ if self.has_new_units => 8,
-            _ if self.db.is_some_and(|db| db.locale.is_some()) => 8,
-            _ if self.workers.values().any(|worker| !worker.queues.is_empty()) => 8,
-            _ if self.cache.is_some_and(is_new_cache) || !self.metrics.is_empty() => 7,
-            _ if web.https_only || web.routing.is_some() || !self.aliases.is_empty() => 5,
-            (true, _) => 4,
-            (false, true) => 2,
-            (false, false) => 1,
-        }
+        if self.persist_files.is_some() || self.db_login_is_owner { 22 } else { 1 }
     }
 }
 
@@ -476,12 +404,6 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     if has_image && raw.build.is_some() {
         return Err(whole("an image is deployed unmodified; remove [build]"));
     }
-    let has_new_units = (raw.web.iter().flat_map(|web| web.get_ref().durations()))
-        .chain(raw.worker.values().flat_map(workers::RawWorker::durations))
-        .flatten()
-        .any(|duration| !duration.get_ref().ends_with(['s', 'm']));
-    let has_strategy_key = raw.web.as_ref().is_some_and(|web| web.get_ref().strategy.is_some())
-        || raw.worker.values().any(|worker| worker.strategy.is_some());
     let web = raw.web.map_or_else(|| Ok(Web::absent()), |web| web::web(reader, web, has_static))?;
     let has_processes = has_background || web.has_processes();
     let env_random = random::take(reader, &mut raw.env)?;
@@ -498,8 +420,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         bucket: None,
         project: None,
         volume: None,
-        has_new_units,
-        has_strategy_key,
+
         name: raw.name.into_inner(),
         sandbox: raw.sandbox,
         persist_files: raw.persist_files,

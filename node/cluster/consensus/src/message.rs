@@ -121,15 +121,15 @@ pub(crate) enum Request {
         deadline_ms: u32,
     },
     /// A heartbeat for all groups of a list, whichever group the header names. `groups` is omitted
-    /// once the receiver has the list. Since cluster format 15.
+    /// once the receiver has the list.
     SharedHeartbeat {
         list: u64,
         groups: Option<GroupList>,
     },
-    /// Does every quorum include the replica, so that it has every commit? Since cluster format 18.
+    /// Does every quorum include the replica, so that it has every commit?
     HasEveryCommit,
     /// Like `ReadIndex`, but the sender confirms the leader of `term`, and with `leased` the
-    /// leader may rely on its lease. Since cluster format 19.
+    /// leader may rely on its lease.
     LastCommit {
         deadline_ms: u32,
         term: Option<u64>,
@@ -166,7 +166,7 @@ pub(crate) struct Header {
     pub generation: Generation,
     pub group: GroupId,
     pub request: Request,
-    /// How long a follower that accepts the request should not vote. Since cluster format 19.
+    /// How long a follower that accepts the request should not vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u32>,
 }

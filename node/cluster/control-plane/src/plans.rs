@@ -59,7 +59,6 @@ pub use backups::not_set_up as no_backups;
 pub(crate) use databases::cannot_promote;
 pub use deploy::record_source;
 pub use edges::RetainedFile;
-pub use restart::RESTART_FORMAT;
 pub use restore::restore;
 pub(crate) use shards::split_into;
 
@@ -219,7 +218,7 @@ pub fn plan(
         }
         Change::ReplaceDatabase { name, by } => engine_move::replace(name, by, state),
         Change::ArchiveDatabase { database, archive } => {
-            databases::archive(database, archive.clone(), state, view)
+            databases::archive(database, archive.clone(), state)
         }
         Change::Dns { domain, change } => edges::records(domain, change, state),
         Change::Purge { purge } => edges::purge(purge, &prepared.retained_files, state),
@@ -227,7 +226,7 @@ pub fn plan(
         Change::Certificates { change } => certificates::change(change, prepared, state),
         Change::Alert { change } => alerts::change(change, prepared, state, view),
         Change::Operator { change } => operators::change(change, state, view),
-        Change::Backup { change } => backups::change(change, prepared, state, view),
+        Change::Backup { change } => backups::change(change, prepared, state),
     }?;
     let planned = planned.map(|operation| registrar::name_closed_addresses(operation, state));
     let mut planned = planned.map(|operation| registrar::add_reminder(operation, state, view));

@@ -111,7 +111,7 @@ fn voter_changes(me: NodeId, state: &State, view: &View) -> Option<Action> {
 fn role_changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
     let mut commands = Vec::new();
     let placed = |role: &Role| rules(*role).owners != Owners::Voters;
-    for role in Role::known_in(state.format).filter(placed) {
+    for role in Role::ALL.into_iter().filter(placed) {
         let wanted = match rules(role).owners {
             Owners::Processes { .. } => layout.owners(role),
             _ => placement::role_owners(role, state, view),

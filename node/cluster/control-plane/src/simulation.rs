@@ -321,7 +321,7 @@ impl World {
             }
         }
         self.report_stores(&mut reports);
-        for (id, mut report) in reports {
+        for (id, report) in reports {
             self.heard.soft.insert(id, report.into());
         }
         let removed: Vec<NodeId> = self.state().removed.keys().copied().collect();

@@ -218,7 +218,7 @@ pub struct State {
     /// By app: the generated variables that are kept for its data, and when each was set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retained_env: BTreeMap<String, BTreeMap<String, u64>>,
-    /// The hosts of removed previews, the oldest first. Since format 18.
+    /// The hosts of removed previews, the oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub gone_hosts: VecDeque<String>,
     /// The groups of stores that were removed, with the names of these: whoever has a copy

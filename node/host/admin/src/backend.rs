@@ -112,21 +112,17 @@ pub trait Backend: Send + Sync + 'static {
     /// Plans or starts a change. `requested_by` is what the socket proves.
     fn change(&self, request: ChangeRequest) -> Answer<'_, ChangeAnswer>;
 
-    /// A new key for [`Backend::keyed_change`], if every node of the cluster supports keys.
-    fn idempotency_key(&self) -> Option<String> {
-        None
-    }
+    /// A new key for [`Backend::keyed_change`].
+    fn idempotency_key(&self) -> String;
 
     /// Makes a change at most once for a key. If a retry fails without an outcome, an earlier
     /// attempt may have made the change, or may still make it.
     fn keyed_change(
         &self,
-        _request: ChangeRequest,
-        _key: String,
-        _is_retry: bool,
-    ) -> Answer<'_, ChangeOutcome> {
-        Box::pin(async { Err(Failure::new(Code::NotFound, "this node has no idempotency keys")) })
-    }
+        request: ChangeRequest,
+        key: String,
+        is_retry: bool,
+    ) -> Answer<'_, ChangeOutcome>;
 
     /// An operation, or [`rung_proto::Code::NotFound`].
     fn operation(&self, id: OperationId) -> Answer<'_, Operation>;

@@ -17,7 +17,7 @@ use rung_control_plane::plans::Prepared;
 use rung_control_plane::queries::view::Liveness;
 use rung_control_plane::state::command::AlertCommand;
 use rung_control_plane::state::sealed::ClusterKey;
-use rung_control_plane::state::{AlertSettings, AppRecord, NodeRecord};
+use rung_control_plane::state::{AppRecord, NodeRecord};
 use rung_control_plane::{Command, Machine, Proposal, State, View, plan};
 use rung_proto::{Failure, Incarnation, NodeId};
 
@@ -37,7 +37,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let mut state = State { format: AlertSettings::FORMAT, ..State::default() };
+        let mut state = State { format: rung_proto::format::FORMAT, ..State::default() };
         state.cluster.name = "prod".to_owned();
         state.apps.insert("shop".into(), AppRecord { name: "shop".into(), ..AppRecord::default() });
         let mut world = Self {

@@ -28,9 +28,9 @@ pub(crate) enum PeerRequest {
     Trial,
     /// Restore a store into a scratch directory.
     Verify { kind: StoreKind, folder: String },
-    /// Like `Verify`, but a sample suffices. The response is a [`Coverage`]. Since format 20.
+    /// Like `Verify`, but a sample suffices. The response is a [`Coverage`].
     Sample { kind: StoreKind, folder: String },
-    /// Begin new base backups of a store. Since format 14.
+    /// Begin new base backups of a store.
     Repair { store: String },
 }
 

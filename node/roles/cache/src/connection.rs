@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_net::{Counted, Stream};
-use rung_resp::{Partition, Step, Waiting, frames};
+use rung_resp::{Step, Waiting, frames};
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};

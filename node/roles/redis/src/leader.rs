@@ -104,7 +104,7 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Returns when the shard has another primary , or the term must end.
+    /// Returns when the shard has another primary, or the term must end.
     pub async fn run(&mut self) -> Result<(), ReplicaError> {
         let shard = self.replica.shard();
         let mut state = shard.state();

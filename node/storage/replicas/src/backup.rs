@@ -22,6 +22,7 @@ use crate::replicas::Storage;
 use crate::work::{ScratchDir, blocking};
 
 pub const BACKUPS: &str = "backups";
+const MAX_RETRIES: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often the shards are read before a backup fails because they do not fit together.
 const MAX_JOINS: u32 = 10;

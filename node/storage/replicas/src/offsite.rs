@@ -74,7 +74,7 @@ impl Storage {
 
     pub(crate) fn register_restores(&self) {
         for kind in [StoreKind::Database, StoreKind::Queue, StoreKind::Redis] {
-            self.backups.register(kind, Arc::new(restore::ShardRestore(self.clone(), kind)));
+            self.backups.register(kind, Arc::new(restore::ShardRestore(self.clone())));
         }
     }
 

@@ -60,7 +60,7 @@ pub struct Relation {
 }
 
 /// How a table's stored rows differ from its columns, after changes that did not rewrite them.
-/// It describes one file, so it may differ between shards. Needs cluster format 20.
+/// It describes one file, so it may differ between shards.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct RowFormat {
     /// The numbers of dropped columns that still have a place in each row.

@@ -65,8 +65,8 @@ declare! {
     HostApi {
         /// Plans or starts a change, whose own right is checked as well.
         SubmitChange: ChangeRequest => ChangeAnswer = post("operations", AnyApp);
-        /// A new key for a change, or `null` before format 8.
-        GetIdempotencyKey: () => Option<String> = get("idempotency-key", AnyRole);
+        /// A new key for a change.
+        GetIdempotencyKey: () => String = get("idempotency-key", AnyRole);
         /// The first attempt of a change that is applied at most once.
         SubmitKeyedChange(key): ChangeRequest => ChangeAnswer = post("changes/{key}", AnyApp);
         /// Its final outcome, as `{"Ok": ...}` or `{"Err": ...}`. Retry after any status but 200.

@@ -131,7 +131,7 @@ pub struct CopyStatus {
     /// On a primary: the session that has recently made others queue for a table's lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocker: Option<String>,
-    /// A change of the voters is unfinished, so the former majority is still needed. Since format 20.
+    /// A change of the voters is unfinished, so the former majority is still needed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_changing: bool,
 }

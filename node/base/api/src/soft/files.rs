@@ -62,8 +62,6 @@ pub struct UnsavedFiles {
 }
 
 impl UnsavedFiles {
-    /// The cluster format from which they are retained and adopted.
-    pub const FORMAT: u32 = 18;
     pub const RETENTION_DAYS: u64 = 7;
 
     /// The Compose service in an ID or a name, which is `APP.INSTANCE.TIME[.SERVICE]`.

@@ -12,7 +12,7 @@ pub struct LimitStatus {
     pub option: String,
     pub max: u64,
     pub is_reached: bool,
-    /// Names the app or database that is responsible, where there is one. Since format 17.
+    /// Names the app or database that is responsible, where there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finding: Option<Finding>,
 }

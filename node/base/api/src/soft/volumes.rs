@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One generation of a volume. Since format 16.
+/// One generation of a volume.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeStatus {

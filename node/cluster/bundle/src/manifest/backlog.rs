@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_needs_format_20_and_survives_the_control_log() {
+    fn every_form_survives_the_control_log() {
         for lines in [
             "backlog = 'sidekiq'\n[redis]",
             "backlog = { library = 'bullmq', prefix = 'a', database = 15 }\nqueue = '{a b}'\n[redis]",
@@ -120,7 +120,6 @@ mod tests {
             "[worker.mail.backlog]\nwaiting = ['a', 'b']\n[redis]",
         ] {
             let manifest = with(lines).unwrap();
-            assert_eq!(manifest.format(), 20, "{lines}");
             assert_eq!(manifest.workers["mail"].configured_queues("mail"), None, "{lines}");
             assert_eq!(decode::<Manifest>(&encode(&manifest)).unwrap(), manifest);
         }

@@ -207,15 +207,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_needs_format_10_and_credentials_unless_it_is_outside() {
+    fn a_bucket_needs_credentials_unless_it_is_outside() {
         let manifest = parse("dirs=['./media/', 'a/b']\ndomain='Files.a.test.'\nquota='1GB'");
         let manifest = manifest.unwrap();
         let bucket = manifest.bucket.as_ref().unwrap();
-        assert_eq!((manifest.format(), manifest.uses(Role::Files)), (10, true));
+        assert!(manifest.uses(Role::Files));
         assert_eq!(bucket.dirs, ["media", "a/b"]);
         assert_eq!((bucket.domain.as_deref(), bucket.quota), (Some("files.a.test"), Some(1 << 30)));
         assert!(bucket.shares("media/x") && !bucket.shares("media2") && !bucket.shares("a"));
-        assert_eq!(parse("honor_private_acl=false").unwrap().format(), 14);
         assert!(!parse("endpoint='https://s3.test'").unwrap().uses(Role::Files));
     }
 

@@ -20,7 +20,7 @@ pub struct Cache {
     /// Which nodes share its keys.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: CacheScope,
-    /// Whether `rung.toml` chose the scope. Otherwise the deploy sets it. Since format 19.
+    /// Whether `rung.toml` chose the scope. Otherwise the deploy sets it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_scope: bool,
     /// How much of the memory should stay free, in percent; `ctl doctor` says when it does not.
@@ -58,13 +58,6 @@ pub enum Eviction {
     /// The least recently used keys that have a TTL.
     #[serde(rename = "volatile-lru")]
     VolatileLru,
-}
-
-impl Cache {
-    /// Whether nodes below format 12 cannot read its policy.
-    pub(super) fn needs_format_12(self) -> bool {
-        matches!(self.policy, Eviction::NoEviction | Eviction::VolatileLru)
-    }
 }
 
 #[derive(Deserialize)]

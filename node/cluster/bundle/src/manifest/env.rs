@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(resolve(&[]), Err(ResolveError::Unset("URL".into())));
         let manifest = read("U = { template = 'x://${U.address}/$$1' }").unwrap();
         let value = manifest.env_refs["U"].resolve(&[("U".into(), "a://b:1/0".into())].into());
-        assert_eq!((value.as_deref(), manifest.format()), (Ok("x://b:1/$1"), 18));
+        assert_eq!(value.as_deref(), Ok("x://b:1/$1"));
         for (line, cause) in [
             ("H = { template = '${URL.hots}' }", "in a template"),
             ("H = { template = '${G}' }\nG = { from = 'URL' }", "also uses `from`"),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
-use super::{Manifest, ManifestError, Reader, Web};
+use super::{Manifest, ManifestError, Reader};
 
 mod rules;
 
@@ -44,7 +44,7 @@ pub(super) struct RawFiles {
 }
 
 impl Files {
-    /// Whether `dir` is the app's folder itself, which needs format 16.
+    /// Whether `dir` is the app's folder itself.
     pub fn is_whole_folder(&self) -> bool {
         self.dir == "."
     }
@@ -54,19 +54,6 @@ impl Manifest {
     /// Whether load balancers route requests to the app: it has web processes or static files.
     pub fn has_site(&self) -> bool {
         (self.has_web() && !self.is_private()) || (self.files.is_some() && !self.domain.is_empty())
-    }
-
-    /// Whether the app uses settings for static sites or compression, which need format 11.
-    pub(super) fn has_static_site_keys(&self) -> bool {
-        let has_only_files = !self.has_web()
-            && (self.web != Web::absent() || (self.workers.is_empty() && self.cron.is_empty()));
-        let is_new = |it: &Files| it.path.is_empty() || it.fallback.is_some() || has_only_files;
-        self.web.compress.is_some() || self.files.as_ref().is_some_and(is_new)
-    }
-
-    /// Whether `[static]` has rules or is in an image, which need format 21.
-    pub(super) fn has_static_rules_or_image(&self) -> bool {
-        self.files.as_ref().is_some_and(|it| it.rules.is_some() || self.image.is_some())
     }
 
     /// Its static files, unless they are in a shared directory.
@@ -169,16 +156,6 @@ mod tests {
     }
 
     #[test]
-    fn new_keys_need_format_11() {
-        let format = |sections: &str| read(&format!("{WEB}{sections}")).unwrap().format();
-        assert_eq!(format("[static]\ndir = 'dist'"), 4);
-        assert_eq!(format("[static]\ndir = 'dist'\npath = '/'"), 11);
-        assert_eq!(format("[static]\ndir = 'dist'\nfallback = 'index.html'"), 11);
-        assert_eq!(format("compress = true"), 11);
-        assert_eq!(format("compress = false"), 11);
-    }
-
-    #[test]
     fn a_fallback_is_a_file_in_the_folder() {
         let files = |keys: &str| read(&format!("{WEB}[static]\ndir = 'dist'\n{keys}"));
         let manifest = files("fallback = '/app.html'\nfallback_except = ['/api/']").unwrap();
@@ -199,17 +176,17 @@ mod tests {
 
     #[test]
     fn only_a_site_without_processes_may_publish_its_whole_folder() {
-        assert_eq!(read("[static]\ndir = '.'").unwrap().format(), 16);
+        assert!(read("[static]\ndir = '.'").is_ok());
         assert!(read(&format!("{WEB}[static]\ndir = '.'")).is_err());
     }
 
     #[test]
-    fn rules_are_checked_and_need_format_21() {
+    fn rules_are_checked() {
         let parse = |keys: &str| read(&format!("{WEB}[static]\ndir = 'dist'\n{keys}"));
         for keys in ["immutable = false", "immutable = ['a/']", "headers = {}", "headers.A = 'b'"] {
-            assert_eq!(parse(keys).unwrap().format(), 21, "{keys}");
+            assert!(parse(keys).is_ok(), "{keys}");
         }
-        assert_eq!(parse("charset = true").unwrap().format(), 21);
+        assert!(parse("charset = true").is_ok());
         for bad in [
             "immutable = 'a'",
             "immutable = ['../a']",
@@ -226,10 +203,10 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_of_an_image_is_absolute_and_needs_format_21() {
+    fn the_directory_of_an_image_is_absolute() {
         let image = format!("[image]\nlayer = '{}'", "0".repeat(64));
         let parse = |web: &str, dir: &str| read(&format!("{web}[static]\ndir = '{dir}'\n{image}"));
-        assert_eq!(parse(WEB, "/app/.next/static/").unwrap().format(), 21);
+        assert!(parse(WEB, "/app/.next/static/").is_ok());
         assert!(parse("", "/app").is_err());
         for bad in ["dist", ".", "/", "/app/.."] {
             assert_eq!(parse(WEB, bad).unwrap_err().line, Some(6), "{bad}");
@@ -241,7 +218,7 @@ mod tests {
         for web in ["", "[web]\nhttps = 'redirect'\n"] {
             let site = read(&format!("{web}[static]\ndir = 'dist'")).unwrap();
             assert!(site.has_site() && !site.has_web());
-            assert_eq!((site.web.instances.max, site.format()), (0, 11));
+            assert_eq!(site.web.instances.max, 0);
             assert_eq!(site.web.https_only, !web.is_empty());
             assert_eq!(site.files.unwrap().path, "");
         }

@@ -26,9 +26,6 @@ pub struct Image {
     pub workdir: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<Container>>,
-    /// Whether it has `layers` or `container`, which nodes older than format 18 reject.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_new_keys: bool,
 }
 
 impl Image {
@@ -50,7 +47,7 @@ pub struct Container {
     pub stop_signal: i32,
     /// A host name, its port, and the variable with the address that they lead to.
     pub hosts: Vec<(String, u16, String)>,
-    /// Whether it never falls back to a plain image. The leader sets it, since format 19.
+    /// Whether it never falls back to a plain image. The leader sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_required: bool,
 }
@@ -101,7 +98,6 @@ pub(super) fn image(reader: Reader<'_>, raw: RawImage) -> Result<Image, Manifest
         layer: layers.remove(0),
         more_layers: layers,
         workdir: workdir.unwrap_or_else(|| "/".to_owned()),
-        has_new_keys: raw.layers.is_some() || raw.container.is_some(),
         container: container(reader, raw)?.map(Box::new),
     })
 }
@@ -173,12 +169,11 @@ pub fn signal(text: &str) -> Result<i32, String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn container_settings_are_checked_and_need_format_18() {
+    fn container_settings_are_checked() {
         let parse = |keys: &str| {
             let head = "name = 'a'\nworker.w.command = 'x'\n[image]";
             crate::parse_manifest(&format!("{head}\nlayer = '{}'\n{keys}", "0".repeat(64)))
         };
-        assert_eq!(["", "container = false"].map(|it| parse(it).unwrap().format()), [9, 18]);
         let image = parse("container = true\nstop_signal = 'SIGWINCH'").unwrap().image.unwrap();
         assert_eq!(image.container.unwrap().stop_signal, 28);
         assert!(parse("user = 'app'").is_err());

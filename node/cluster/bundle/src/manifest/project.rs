@@ -61,10 +61,7 @@ pub struct Declared {
     pub directories: BTreeMap<String, String>,
 }
 
-impl Declared {
-    /// The first cluster format that stores it.
-    pub const FORMAT: u32 = 20;
-}
+impl Declared {}
 
 /// The key of the named volume that contains a directory of the app's volume.
 pub fn volume_key(dir: &str) -> Option<&str> {
@@ -140,8 +137,6 @@ impl Service {
 }
 
 impl Project {
-    pub const FORMAT: u32 = 19;
-
     /// The service of the web process (`None`) or of a worker.
     pub fn service_of(&self, process: Option<&str>) -> Option<(&str, &Service)> {
         let (name, service) = self.services.get_key_value(process.or(self.web.as_deref())?)?;
@@ -227,7 +222,6 @@ impl Manifest {
                 is_required: true,
                 ..execution.container.clone()
             })),
-            has_new_keys: true,
         });
         manifest.env.clone_from(&execution.env);
         let volume = manifest.volume.filter(|_| !service.volumes.is_empty());

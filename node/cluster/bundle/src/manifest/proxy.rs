@@ -151,17 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_needs_format_11_even_with_its_default_value() {
-        assert_eq!(parse("health = '/up'").unwrap().format(), 1);
-        for key in ["trusted_proxies = []", "protocol = 'http1'", "error_pages = {}"] {
-            assert_eq!(parse(key).unwrap().format(), 11, "{key}");
-        }
-    }
-
-    #[test]
-    fn a_connection_limit_needs_format_14() {
+    fn a_connection_limit_is_read() {
         let manifest = parse("connections_per_ip = 20").unwrap();
-        assert_eq!(manifest.format(), 14);
         assert_eq!(manifest.web.routing.unwrap().connections_per_ip, Some(20));
     }
 

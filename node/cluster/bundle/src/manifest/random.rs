@@ -45,12 +45,12 @@ pub(super) fn take(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_random_variable_needs_a_safe_length_and_format_16() {
+    fn a_random_variable_needs_a_safe_length() {
         let read = |line: &str| {
             crate::parse_manifest(&format!("name = 'a'\n[worker.a]\ncommand = 'a'\n[env]\n{line}"))
         };
         let manifest = read("A = { random = 32 }\nB = { from = 'A' }").unwrap();
-        assert_eq!((manifest.env_random["A"], manifest.format()), (32, 16));
+        assert_eq!(manifest.env_random["A"], 32);
         for bad in ["A = { random = 8 }", "A = { random = 32, from = 'B' }", "PORT.random = 32"] {
             assert_eq!(read(bad).unwrap_err().line, Some(5), "{bad}");
         }

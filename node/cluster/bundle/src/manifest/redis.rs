@@ -57,10 +57,10 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_section_has_defaults_and_needs_format_12() {
+    fn an_empty_section_has_defaults() {
         let manifest = parse("").unwrap();
         assert_eq!(manifest.redis, Some(Redis { memory_bytes: 256 << 20, replicas: 2 }));
-        assert_eq!((manifest.format(), manifest.uses(Role::Redis)), (12, true));
+        assert!(manifest.uses(Role::Redis));
         assert!(!manifest.uses(Role::Cache));
     }
 

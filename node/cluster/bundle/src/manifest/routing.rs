@@ -30,7 +30,7 @@ pub struct Routing {
     /// Requests that are answered at once; more are turned away.
     #[serde(default)]
     pub in_flight: Option<u32>,
-    /// Maximum connections of one client IP to one load balancer. Since format 14.
+    /// Maximum connections of one client IP to one load balancer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections_per_ip: Option<u32>,
 }
@@ -234,8 +234,7 @@ mod tests {
         assert_eq!(manifest.aliases, ["b.test", "*.c.test", "www.a.test"]);
         let hosts = ["a.test", "www.a.test", "b.test", "www.b.test", "*.c.test", "www.www.a.test"];
         assert_eq!(manifest.hosts(), hosts);
-        assert_eq!(manifest.format(), 5);
-        assert_eq!(read("\"a.test\"", "").unwrap().format(), 1);
+        assert!(read("\"a.test\"", "").is_ok());
         for wrong in ["[]", "[\"*.a.test\"]", "[\"a.test\", \"*\"]", "[\"a.test\", \"x y\"]", "7"] {
             assert_eq!(read(wrong, "").unwrap_err().line, Some(2), "{wrong}");
         }
@@ -244,9 +243,9 @@ mod tests {
     #[test]
     fn the_request_queue_and_automatic_rollbacks_can_be_turned_off() {
         let queue = read("\"a.test\"", "request_queue = false").unwrap();
-        assert_eq!((queue.web.request_queue, queue.format()), (Some(false), 18));
+        assert_eq!(queue.web.request_queue, Some(false));
         let rollback = read("\"a.test\"", "auto_rollback = false").unwrap();
-        assert_eq!((rollback.web.auto_rollback, rollback.format()), (Some(false), 18));
+        assert_eq!(rollback.web.auto_rollback, Some(false));
         assert_eq!(read("\"a.test\"", "request_queue = 5").unwrap_err().line, Some(5));
     }
 

@@ -64,16 +64,6 @@ impl Manifest {
     pub fn checked_page(&self) -> Option<&str> {
         self.release.as_ref()?.page.as_deref()
     }
-
-    pub(super) fn has_page_or_build_hooks(&self) -> bool {
-        self.checked_page().is_some()
-            || self.build.as_ref().is_some_and(|it| it.before.is_some() || it.after.is_some())
-    }
-
-    pub(super) fn has_check_or_scheme(&self) -> bool {
-        self.release.as_ref().is_some_and(|task| task.check.is_some() || task.command.is_empty())
-            || self.env_refs.values().any(|reference| reference.scheme.is_some())
-    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -249,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn every_new_key_needs_format_9() {
+    fn the_keys_of_runs_are_accepted() {
         let layer = format!("[image]\nlayer = '{}'", "0".repeat(64));
         for lines in [
             "port = 3000",
@@ -266,26 +256,26 @@ mod tests {
             "[run]",
             &layer,
         ] {
-            assert_eq!(with(lines).unwrap().format(), 9, "{lines}");
+            assert!(with(lines).is_ok(), "{lines}");
         }
-        assert_eq!(with("").unwrap().format(), 1);
+        assert!(with("").is_ok());
     }
 
     #[test]
-    fn checks_and_schemes_need_format_16() {
+    fn checks_and_schemes_are_accepted() {
         for lines in [
             "[release]",
             "[release]\ncommand = 'm'\ncheck = false",
             "[env]\nA = { from = 'A', scheme = 'b' }\nB = { from = 'A', part = 'host' }",
         ] {
-            assert_eq!(with(lines).unwrap().format(), 16, "{lines}");
+            assert!(with(lines).is_ok(), "{lines}");
         }
     }
 
     #[test]
-    fn a_page_and_build_hooks_need_format_17() {
+    fn a_page_and_build_hooks_are_accepted() {
         for lines in ["[release]\npage = '/a'", "[build]\nbefore = 'a'", "[build]\nafter = 'a'"] {
-            assert_eq!(with(lines).unwrap().format(), 17, "{lines}");
+            assert!(with(lines).is_ok(), "{lines}");
         }
     }
 
@@ -294,7 +284,7 @@ mod tests {
         let manifest = parse_manifest("name = 'a'\n[cron.c]\ncommand = 'c'\nschedule = '@daily'");
         let manifest = manifest.unwrap();
         assert!(!manifest.has_web() && manifest.hosts().is_empty());
-        assert_eq!((manifest.web.instances.max, manifest.format()), (0, 9));
+        assert_eq!(manifest.web.instances.max, 0);
     }
 
     #[test]

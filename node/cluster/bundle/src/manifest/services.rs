@@ -124,12 +124,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_needs_format_16_even_with_its_default_value() {
+    fn only_an_app_with_a_domain_has_a_site() {
         for (top, web) in
             [("", "private = true"), (DOMAIN, "private = false"), (DOMAIN, "[services]")]
         {
             let manifest = parse(top, web).unwrap();
-            assert_eq!((manifest.format(), manifest.has_site()), (16, top == DOMAIN), "{web}");
+            assert_eq!(manifest.has_site(), top == DOMAIN, "{web}");
         }
     }
 

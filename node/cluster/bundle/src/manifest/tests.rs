@@ -181,21 +181,21 @@ fn what_is_wrong_with_workers_is_named_with_its_line() {
 fn data_centers_share_a_cache_only_if_the_app_says_so() {
     let with = |lines: &str| format!("{HELLO}[cache]\n{lines}\n");
     let cache = |lines| parse_manifest(&with(lines)).unwrap();
-    for (lines, scope, format) in [
-        ("", CacheScope::DataCenter, 4),
-        ("scope = \"dc\"", CacheScope::DataCenter, 4),
-        ("scope = \"cluster\"", CacheScope::Cluster, 7),
+    for (lines, scope) in [
+        ("", CacheScope::DataCenter),
+        ("scope = \"dc\"", CacheScope::DataCenter),
+        ("scope = \"cluster\"", CacheScope::Cluster),
     ] {
         let manifest = cache(lines);
-        assert_eq!((manifest.cache.unwrap().scope, manifest.format()), (scope, format));
+        assert_eq!(manifest.cache.unwrap().scope, scope);
     }
     let error = error_of(&with("scope = \"world\""));
     assert!(error.message.contains("\"cluster\""), "{error}");
     for policy in ["policy = \"noeviction\"", "policy = \"volatile-lru\""] {
-        assert_eq!(cache(policy).format(), 12);
+        assert!(cache(policy).cache.is_some());
     }
     let free = cache("headroom = \"20%\"");
-    assert_eq!((free.cache.unwrap().headroom, free.format()), (20, 7));
+    assert_eq!(free.cache.unwrap().headroom, 20);
     for wrong in ["\"20\"", "\"91%\"", "\"+5%\"", "\"%\"", "\"-1%\""] {
         let error = error_of(&with(&format!("headroom = {wrong}")));
         assert!(error.message.contains("20%"), "{wrong}: {error}");
@@ -203,29 +203,29 @@ fn data_centers_share_a_cache_only_if_the_app_says_so() {
 }
 
 #[test]
-fn a_locale_needs_postgresql_and_format_8() {
+fn a_locale_needs_postgresql() {
     let with = |lines: &str| format!("{HELLO}[db]\n{lines}\n");
     let manifest = parse_manifest(&with("engine = \"postgres\"\nlocale = \"C\"")).unwrap();
-    assert_eq!((manifest.db.unwrap().locale, manifest.format()), (Some(Locale::C), 8));
+    assert_eq!(manifest.db.unwrap().locale, Some(Locale::C));
     assert!(error_of(&with("locale = \"C\"")).message.contains("needs engine"));
     let system = with("engine = \"postgres\"\nlocale = \"en_US.UTF-8\"");
     assert!(error_of(&system).message.contains("en-US"));
 }
 
 #[test]
-fn a_consistency_level_needs_format_19() {
+fn each_consistency_level_is_read() {
     let with = |level: &str| format!("{HELLO}[db]\nconsistency = '{level}'\n");
     for level in [Consistency::Session, Consistency::PreferCurrent, Consistency::Current] {
         let manifest = parse_manifest(&with(level.name())).unwrap();
-        assert_eq!((manifest.db.unwrap().consistency, manifest.format()), (Some(level), 19));
+        assert_eq!(manifest.db.unwrap().consistency, Some(level));
     }
     assert!(error_of(&with("strong")).message.contains("prefer-current"));
 }
 
 #[test]
-fn a_login_needs_postgresql_and_format_21() {
+fn a_login_needs_postgresql() {
     let with = |name: &str| format!("{HELLO}[db]\nengine = 'postgres'\nlogin = '{name}'\n");
-    assert_eq!(parse_manifest(&with("web")).unwrap().format(), 21);
+    assert!(parse_manifest(&with("web")).is_ok());
     for (text, expected) in [
         (with("rung_node"), "reserved"),
         (with("a@b"), "only letters"),
@@ -236,10 +236,10 @@ fn a_login_needs_postgresql_and_format_21() {
 }
 
 #[test]
-fn pooling_needs_postgresql_and_format_15() {
+fn pooling_needs_postgresql() {
     let with = |lines: &str| format!("{HELLO}[db]\nengine = 'postgres'\n{lines}\n");
     let manifest = parse_manifest(&with("pool = 'transaction'\npool_size = 7")).unwrap();
-    assert_eq!((manifest.db.unwrap().pool.unwrap().size, manifest.format()), (Some(7), 15));
+    assert_eq!(manifest.db.unwrap().pool.unwrap().size, Some(7));
     for (text, expected) in [
         (with("pool = 'statement'"), "expected \"transaction\""),
         (with("pool_size = 7"), "needs pool"),
@@ -252,12 +252,11 @@ fn pooling_needs_postgresql_and_format_15() {
 }
 
 #[test]
-fn database_limits_need_postgresql_and_format_17() {
+fn database_limits_need_postgresql() {
     let with = |lines: &str| format!("{HELLO}[db]\nengine = 'postgres'\n{lines}\n");
     let manifest = parse_manifest(&with("memory = '1GB'\ncpu = 2")).unwrap();
     let limits = manifest.db.unwrap().limits;
     assert_eq!((limits.memory_bytes, limits.millicpus), (Some(1 << 30), Some(2000)));
-    assert_eq!(manifest.format(), 17);
     for (text, expected) in [
         (with("memory = '64MB'"), "at least \"128MB\""),
         (with("cpu = 0.05"), "at least 0.1"),
@@ -283,10 +282,8 @@ fn an_engine_is_named_or_left_to_the_database() {
         limits,
     };
     assert_eq!(db("").db, Some(default));
-    assert_eq!(db("").format(), 1);
     let postgres = db("engine = \"postgres\"");
     assert_eq!(postgres.db, Some(Db { engine: Some(Engine::Postgres), ..default }));
-    assert_eq!(postgres.format(), 4);
     let line = HELLO.matches('\n').count() + 2;
     assert_eq!(error_of(&with("engine = \"mysql\"")).line, Some(line));
 }
@@ -311,9 +308,7 @@ fn durations_have_a_unit_and_a_bound() {
     assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
     let manifest = parse_manifest(&HELLO.replace("instances = 2", "drain_timeout = \"1h\""));
     let manifest = manifest.unwrap();
-    assert_eq!((manifest.web.drain_timeout_ms, manifest.format()), (3_600_000, 8));
-    let portable = parse_manifest(&HELLO.replace("instances = 2", "drain_timeout = \"60m\""));
-    assert_eq!(portable.unwrap().format(), 1, "older nodes can read it");
+    assert_eq!(manifest.web.drain_timeout_ms, 3_600_000);
     for wrong in ["", "5", "5h", "s", "-1s", "99999999999999999999s", "2000m", "1 s"] {
         assert!(parse_duration(wrong).is_err(), "{wrong}");
     }
@@ -374,7 +369,7 @@ fn metrics_are_queries_of_the_apps_database() {
     let manifest = parse_manifest(&with("users = \"SELECT 1\"\nrevenue = '''\nSELECT 2'''"));
     let manifest = manifest.unwrap();
     assert_eq!(manifest.metrics["revenue"], "SELECT 2");
-    assert_eq!((manifest.metrics.len(), manifest.format()), (2, 7));
+    assert_eq!(manifest.metrics.len(), 2);
     let long = format!("a = \"{}\"", "x".repeat(5000));
     for wrong in
         ["\"a-b\" = \"x\"", "1a = \"x\"", "A = \"x\"", "a = \" \"", "a = \"\\u0000\"", &long]

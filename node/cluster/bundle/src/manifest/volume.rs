@@ -19,7 +19,7 @@ pub struct Volume {
     /// The ID of the unsaved files with which new directories start. The leader sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<Box<str>>,
-    /// In a project: the path among those files for each directory. Since format 20.
+    /// In a project: the path among those files for each directory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted_paths: BTreeMap<String, String>,
     /// Set if the release has no `[volume]`, and only mounts the directories of its predecessor.
@@ -28,8 +28,6 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// The cluster format that adds volumes.
-    pub const FORMAT: u32 = 16;
     /// The cluster format from which a release inherits the directories of its predecessor.
     pub const INHERIT_FORMAT: u32 = 22;
     pub const DEFAULT_BACKUP_INTERVAL_MS: u64 = 3_600_000;
@@ -154,9 +152,9 @@ mod tests {
     const HEAD: &str = "name='a'\ndomain='a.test'\n[web]\ncommand='x'\n";
 
     #[test]
-    fn a_volume_implies_the_replace_strategy_and_format_16() {
+    fn a_volume_implies_the_replace_strategy() {
         let manifest = parse_manifest(&format!("{HEAD}[volume]\ndirs=['./data/']")).unwrap();
-        assert_eq!((manifest.strategy(None), manifest.format()), (Strategy::Replace, 16));
+        assert_eq!(manifest.strategy(None), Strategy::Replace);
         assert!(manifest.is_on_volume("data/db") && !manifest.is_on_volume("database"));
         assert_eq!(manifest.hidden_files(["app.py", "data/.keep"].into_iter()), None);
         assert!(manifest.hidden_files(["data/1.sql"].into_iter()).unwrap().contains("data/1.sql"));

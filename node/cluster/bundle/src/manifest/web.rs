@@ -49,7 +49,7 @@ pub struct Web {
     /// A path that answers 2xx or 3xx when the instance may take requests.
     #[serde(default)]
     pub health: Option<String>,
-    /// Set by `health = "tcp"`: an open port is enough. Since format 21.
+    /// Set by `health = "tcp"`: an open port is enough.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub port_check: bool,
     /// Whether an instance may listen on other addresses than `$HOST`.
@@ -86,13 +86,12 @@ pub struct Web {
     /// Whether load balancers compress its responses. Older nodes reject the key even if false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compress: Option<bool>,
-    /// Whether excess requests wait in the load balancers. The default is true. Since format 18.
+    /// Whether excess requests wait in the load balancers. The default is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_queue: Option<bool>,
-    /// Whether a deploy is watched on live traffic. The default is true. Since format 18.
+    /// Whether a deploy is watched on live traffic. The default is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_rollback: Option<bool>,
-    /// Since format 19.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serve: Option<Serve>,
     /// The folder that the node's PHP server serves, instead of a command.
@@ -147,10 +146,6 @@ impl Web {
 
     pub(super) fn has_processes(&self) -> bool {
         !self.command.is_empty() || self.document_root.is_some()
-    }
-
-    pub(super) fn needs_format_9(&self) -> bool {
-        self.command.is_empty() || self.port.is_some() || !self.limits.is_empty()
     }
 
     /// Whether its instances speak cleartext HTTP/2 instead of HTTP/1.1.
@@ -213,10 +208,6 @@ pub(super) struct RawWeb {
 }
 
 impl RawWeb {
-    pub(super) fn durations(&self) -> [&Option<Spanned<String>>; 3] {
-        [&self.drain_timeout, &self.start_timeout, &self.idle_timeout]
-    }
-
     /// Whether a key describes a process, rather than how requests are handled.
     fn has_process_keys(&self) -> bool {
         let texts = [&self.command, &self.document_root, &self.health, &self.test, &self.memory];

@@ -65,7 +65,7 @@ pub struct Worker {
     /// Whether the manifest has the key `strategy`. Since format 22.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_strategy_key: bool,
-    /// Whether a new worker runs on probation. The default is that of `[web]`. Since format 21.
+    /// Whether a new worker runs on probation. The default is that of `[web]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_rollback: Option<bool>,
     #[serde(default, skip_serializing_if = "ResourceLimits::is_empty")]
@@ -103,12 +103,6 @@ pub(super) struct RawWorker {
     memory: Option<Spanned<String>>,
     cpu: Option<Spanned<f64>>,
     processes: Option<Spanned<u32>>,
-}
-
-impl RawWorker {
-    pub(super) fn durations(&self) -> [&Option<Spanned<String>>; 2] {
-        [&self.target_wait, &self.drain_timeout]
-    }
 }
 
 /// Sections as they are written, by their names.
@@ -218,21 +212,21 @@ mod tests {
     }
 
     #[test]
-    fn only_lists_patterns_and_new_characters_need_format_8() {
-        let cases: [(&str, Option<&[&str]>, u32); 7] = [
-            ("", None, 2),
-            (r#"queue = "mail""#, Some(&["mail"]), 2),
-            (r#"queue = "outbox""#, Some(&["outbox"]), 2),
-            (r#"queue = ["mail"]"#, Some(&["mail"]), 8),
-            (r#"queue = "default.DQ""#, Some(&["default.DQ"]), 8),
-            (r#"queue = "tenant_*""#, Some(&["tenant_*"]), 8),
-            (r#"queue = ["a", "b-?"]"#, Some(&["a", "b-?"]), 8),
+    fn lists_and_patterns_of_queues_are_read() {
+        let cases: [(&str, Option<&[&str]>); 7] = [
+            ("", None),
+            (r#"queue = "mail""#, Some(&["mail"])),
+            (r#"queue = "outbox""#, Some(&["outbox"])),
+            (r#"queue = ["mail"]"#, Some(&["mail"])),
+            (r#"queue = "default.DQ""#, Some(&["default.DQ"])),
+            (r#"queue = "tenant_*""#, Some(&["tenant_*"])),
+            (r#"queue = ["a", "b-?"]"#, Some(&["a", "b-?"])),
         ];
-        for (line, expected, format) in cases {
+        for (line, expected) in cases {
             let manifest = with(line).unwrap();
             let queues = manifest.workers["mail"].configured_queues("mail");
             let queues: Option<Vec<&str>> = queues.map(|all| all.iter().map(|it| &**it).collect());
-            assert_eq!((queues.as_deref(), manifest.format()), (expected, format), "{line}");
+            assert_eq!(queues.as_deref(), expected, "{line}");
         }
     }
 

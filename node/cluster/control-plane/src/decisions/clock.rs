@@ -4,14 +4,14 @@
 //! describe the past, such as those of events and releases, stay as they were recorded.
 
 use crate::state::State;
-use crate::state::clock::{EVENT, FORMAT, TOLERANCE_MS};
+use crate::state::clock::{EVENT, TOLERANCE_MS};
 use crate::state::command::Command;
 /// The start of 2025. An earlier clock is itself wrong, as after a boot without a battery.
 const MIN_PLAUSIBLE_MS: u64 = 1_735_689_600_000;
 
 /// The command that corrects the state, if it was changed at a time that is still to come.
 pub(crate) fn correction(state: &State, now_ms: u64) -> Option<Command> {
-    let is_possible = state.format >= FORMAT && now_ms >= MIN_PLAUSIBLE_MS;
+    let is_possible = now_ms >= MIN_PLAUSIBLE_MS;
     let ahead_ms = if is_possible { latest_ms(state).saturating_sub(now_ms) } else { 0 };
     (ahead_ms > TOLERANCE_MS).then_some(Command::CorrectClock { ahead_ms })
 }

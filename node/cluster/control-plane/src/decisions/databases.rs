@@ -64,7 +64,8 @@ fn shard_change(
     witnesses: &mut Witnesses,
 ) -> Option<Command> {
     let Founders { state, view, .. } = *founders;
-    let is_unplaced = state.has_pool(database.kind.role()) && shard.placement.replicas.is_empty();
+    let is_unplaced =
+        rules(database.kind.role()).holds_copies && shard.placement.replicas.is_empty();
     let change = if shard.recovery.is_some() {
         recovery::recovered(number, shard, view)
     } else if database.staging.is_some() && !shard.founded {

@@ -81,7 +81,7 @@ pub fn role_owners(role: Role, state: &State, view: &View) -> BTreeSet<NodeId> {
     }
     let is_unwanted = state.roles.get(&role).is_none_or(|it| it.want == 0 && it.owners.is_empty())
         && state.nodes.values().all(|node| node.pins.get(&role) != Some(&Pin::Include))
-        && (!state.has_pool(role) || state.pool_size(role) == 0);
+        && (!rules(role).holds_copies || state.pool_size(role) == 0);
     if is_unwanted {
         return BTreeSet::new();
     }
@@ -124,7 +124,7 @@ fn choose(role: Role, pool: &[&NodeRecord], state: &State, view: &View) -> BTree
         let is_minor = !owner && main_dc != Some(&node.dc);
         (is_away, !is_home, !owner, is_filling, is_minor, is_busy, owner && is_unnamed)
     });
-    if state.has_pool(role) {
+    if rules(role).holds_copies {
         crate::decisions::scheduler::pool::widen(role, &mut chosen, pool, state);
     }
     // The target of a move is one owner too many until the move excludes its source.

@@ -15,7 +15,7 @@ use crate::queries::regions::{has_single_cache, round_trips, shards_of};
 use crate::queries::upgrade;
 use crate::queries::view::View;
 use crate::state::command::{Command, PlacementCommand, SchedulerCommand};
-use crate::state::regions::{Regions, Relocation};
+use crate::state::regions::Relocation;
 use crate::state::rules::NODE_GRACE_MS;
 use crate::state::{AppRecord, NodeRecord, Pin, State};
 
@@ -24,9 +24,6 @@ const NEAR_BELOW: u32 = 4_000;
 const DISTANT_ABOVE: u32 = 6_000;
 
 pub(crate) fn changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
-    if state.format < Regions::FORMAT {
-        return Vec::new();
-    }
     let (regions, dcs) = (&state.scheduling.regions, state.data_centers());
     let mut distant = regions.distant.clone();
     for (pair, micros) in round_trips(state, view) {
@@ -49,8 +46,7 @@ pub(crate) fn changes(layout: &Layout, state: &State, view: &View) -> Vec<Comman
             true => home(app, &hosts),
             false => preferred.iter().chain(&app.home).find(|dc| dcs.contains(dc)).map(|dc| &**dc),
         };
-        let may_move =
-            has_distance && state.format >= Relocation::FORMAT && hosts.given_home(app).is_none();
+        let may_move = has_distance && hosts.given_home(app).is_none();
         let (dc, record) = match dc.filter(|_| may_move) {
             Some(dc) => {
                 let (dc, record) = Mover::new(app, &hosts, layout).decide(dc);

@@ -29,7 +29,7 @@ use crate::queries::view::View;
 use crate::state::command::Command;
 use crate::state::operation::{OperationRecord, StepRecord, StepUpdate, Work};
 use crate::state::projects;
-use crate::state::rollout::{ENV_FORMAT, FORMAT, Watch};
+use crate::state::rollout::Watch;
 use crate::state::{AppRecord, InstanceRecord, State};
 /// The longest watch, from the first healthy instance on.
 const MAX_WATCH_MS: u64 = 30_000;
@@ -61,8 +61,7 @@ pub(crate) fn add_steps(
     let serves_http = |it: &Manifest| it.has_web() && it.service().is_none_or(|it| !it.is_tcp);
     let Some((previous, old)) = app.current.zip(app.current_manifest()) else { return };
     let previous_env = (release == previous).then_some(app.env_version);
-    if state.format < previous_env.map_or(FORMAT, |_| ENV_FORMAT)
-        || manifest.web.auto_rollback == Some(false)
+    if manifest.web.auto_rollback == Some(false)
         || !(serves_http(manifest) && serves_http(old))
         || (previous_env.is_none() && projects::runs_alike(old, manifest, None))
         || !projects::upgraded_services(old, manifest).is_empty()

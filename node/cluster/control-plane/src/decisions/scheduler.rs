@@ -15,10 +15,10 @@ use rung_proto::{Code, Failure, NodeId, Role};
 use crate::queries::databases::is_to_vote;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
+use crate::state::State;
 use crate::state::command::{Command, SchedulerCommand};
 use crate::state::operation::Work;
 use crate::state::rules::rules;
-use crate::state::{Scheduling, State};
 use model::{Cluster, Pool, Reason};
 pub(crate) use primaries::has_failed_handover;
 
@@ -37,7 +37,7 @@ fn plan(
     view: &View,
     mut visit: impl FnMut(&Pool),
 ) {
-    if state.format < Scheduling::FORMAT || state.databases.is_empty() {
+    if state.databases.is_empty() {
         return;
     }
     let mut cluster = Cluster::new(state, view);

@@ -5,7 +5,6 @@
 
 use rung_api::soft::UnsavedFiles;
 use rung_bundle::Manifest;
-use rung_bundle::manifest::project::Declared;
 use rung_proto::{Code, Failure, NodeId};
 
 use super::{Executions, STEP_MS};
@@ -16,17 +15,12 @@ use crate::state::{AppRecord, Scale, State};
 const MAX_ID_BYTES: usize = 256;
 
 /// Makes the new directories of a release's volume start with the files `id`.
-pub(super) fn request(
-    manifest: &mut Manifest,
-    id: Option<Box<str>>,
-    executions: &Executions,
-    state: &State,
-) {
+pub(super) fn request(manifest: &mut Manifest, id: Option<Box<str>>, executions: &Executions) {
     let (Some(volume), Some(id)) = (&mut manifest.volume, id) else { return };
     if let Some(project) = &manifest.project {
         let name = UnsavedFiles::service_of(&id).or(project.web.as_deref());
         let service = name.and_then(|it| project.services.get(it));
-        let Some(service) = service.filter(|_| state.format >= Declared::FORMAT) else { return };
+        let Some(service) = service else { return };
         for mount in executions.get(&service.sealed).into_iter().flat_map(|it| &it.options.mounts) {
             let path = service.volume_of(mount).map(|dir| (dir.clone(), mount.target.clone()));
             volume.adopted_paths.extend(path);
@@ -44,7 +38,7 @@ pub(super) fn node(
     let Some(id) = manifest.adopted_files() else { return Ok(None) };
     let node = id.split_once('/').and_then(|(name, _)| state.node_named(name)).map(|it| it.id);
     let node = node.filter(|_| id.len() <= MAX_ID_BYTES);
-    if state.format >= UnsavedFiles::FORMAT && node.is_some_and(|it| allowed.contains(&it)) {
+    if node.is_some_and(|it| allowed.contains(&it)) {
         return Ok(node);
     }
     Err(Failure::new(Code::Precondition, format!("the volume cannot adopt the files {id}"))

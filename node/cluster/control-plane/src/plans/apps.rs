@@ -53,7 +53,7 @@ pub(super) fn refuse_without_hosts(
         true => refuse_without_nodes(Role::Web, state, view)?,
         false => runs::refuse_without_nodes(state, view)?,
     }
-    if manifest.workers.is_empty() || state.format < Role::Worker.format() {
+    if manifest.workers.is_empty() {
         return Ok(());
     }
     refuse_without_nodes(Role::Worker, state, view)
@@ -120,12 +120,11 @@ pub(super) fn roll_out(
 }
 
 /// Also purges the app's cached pages, which may link to assets that only another release has.
-pub(super) fn make_current(app: &str, release: u32, state: &State) -> StepRecord {
-    let mut commands = vec![Command::SetCurrent { app: app.to_owned(), release }];
-    let purge = Command::Purge(Purge::pages(app));
-    if state.format >= purge.format() {
-        commands.push(purge);
-    }
+pub(super) fn make_current(app: &str, release: u32) -> StepRecord {
+    let commands = vec![
+        Command::SetCurrent { app: app.to_owned(), release },
+        Command::Purge(Purge::pages(app)),
+    ];
     let name = format!("make release {release} the current one");
     StepRecord::new(name, Work::Apply(commands), STEP_MS)
 }
@@ -188,9 +187,9 @@ pub(super) fn rollback(
     }
     steps.extend(super::projects::start(&record.manifest, release, state));
     steps.extend(roll_out(name, Some(release), ("start", Order::Forth), drain, state));
-    steps.push(make_current(name, release, state));
+    steps.push(make_current(name, release));
     let mut compensation = roll_out(name, Some(current), ("restore", Order::Back), drain, state);
-    compensation.push(make_current(name, current, state));
+    compensation.push(make_current(name, current));
     Ok(Some(NewOperation {
         kind: "rollback".to_owned(),
         summary: format!("roll back {name} to release {release}"),
@@ -247,8 +246,7 @@ pub(super) fn set_env(
         crate::decisions::rollout::probation::add_steps(&mut operation.steps, current, state, view);
     }
     let save = Command::SaveEnv { app: name.to_owned() };
-    // During an upgrade, variables can still be changed, but without a rollback.
-    if may_roll_back && state.format >= save.format() {
+    if may_roll_back {
         let step = |what: &str, command| StepRecord::new(what, Work::Apply(vec![command]), STEP_MS);
         let discard = Command::DiscardSavedEnv { app: name.to_owned() };
         let restore = Command::RestoreEnv { app: name.to_owned() };
@@ -258,7 +256,7 @@ pub(super) fn set_env(
         operation.compensation.insert(0, step("restore the previous variables", restore));
     }
     if needs_build {
-        operation.set_effect(Effect::OutdatesBuild, state.format);
+        operation.set_effect(Effect::OutdatesBuild);
     }
     Ok(Some(operation))
 }
@@ -304,7 +302,7 @@ pub(super) fn remove_app(name: &str, state: &State) -> Result<Planned, Failure> 
             false => format!("{name} was removed"),
         },
         subjects: vec![app_subject(name)],
-        initial: Vec::from_iter((state.format >= orphan.format()).then_some(orphan)),
+        initial: vec![orphan],
         steps,
         compensation: Vec::new(),
     }))

@@ -4,12 +4,9 @@ use rung_api::BackupChange;
 use rung_proto::{Code, Failure};
 
 use super::{Planned, Prepared, find_app};
-use crate::decisions::formats::waited_for;
-use crate::queries::view::View;
 use crate::state::command::{BackupCommand, Command};
 use crate::state::operation::{NewOperation, app_subject};
-use crate::state::restore::PARTIAL_FORMAT;
-use crate::state::{BackupRecord, State, formats, words};
+use crate::state::{BackupRecord, State, words};
 
 const MIN_KEEP_MS: u64 = 60_000;
 const MAX_KEEP_MS: u64 = 3650 * 86_400_000;
@@ -18,14 +15,10 @@ pub(super) fn change(
     change: &BackupChange,
     prepared: Prepared,
     state: &State,
-    view: &View,
 ) -> Result<Planned, Failure> {
     let (summary, result, commands) = match (change, &state.backup) {
         (BackupChange::Resume { app }, _) => return resume(app.as_deref(), state),
         (BackupChange::Setup(setup), current) => {
-            if setup.secrets.session_token.is_some() && state.format < PARTIAL_FORMAT {
-                return Err(formats::not_yet("a session token", &waited_for(state, view)));
-            }
             let secrets = prepared.secret;
             let secrets =
                 secrets.ok_or_else(|| Failure::new(Code::Internal, "the key was not prepared"))?;

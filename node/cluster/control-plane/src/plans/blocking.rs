@@ -63,7 +63,6 @@ pub(super) fn set(
 mod tests {
     use super::*;
     use crate::samples::{Applies, cluster, put_release};
-    use crate::state::formats::BLOCK_FORMAT;
 
     #[test]
     fn networks_are_added_and_removed_exactly_and_bounded() {
@@ -71,7 +70,6 @@ mod tests {
         machine.done(put_release("shop", 1, 1));
         let [network, inside] = ["192.0.2.0/24", "192.0.2.7/32"].map(|it| it.parse().unwrap());
         let operation = set("shop", &[network], true, &machine.state).unwrap().unwrap();
-        assert_eq!(operation.format(), BLOCK_FORMAT);
         machine.done(Command::StartOperation(Box::new(operation)));
         assert_eq!(set("shop", &[network], true, &machine.state), Ok(None));
         assert_eq!(set("shop", &[inside], false, &machine.state).unwrap_err().code, Code::NotFound);

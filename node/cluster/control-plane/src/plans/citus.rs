@@ -157,7 +157,7 @@ impl Planner<'_> {
                 .because("a sharded database has only its owner")
                 .next(format!("remove those that `ctl db role ls {name}` lists")));
         }
-        if !database.postgres.citus_confirmed && state.format >= CitusJob::CheckRoles.format() {
+        if !database.postgres.citus_confirmed {
             self.job("check that it has no further roles", CitusJob::CheckRoles);
         }
         let version = self.version(pinned)?;

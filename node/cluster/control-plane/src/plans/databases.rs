@@ -4,13 +4,12 @@ use rung_api::{ArchiveSetting, Consent, Engine, Locale};
 use rung_proto::{Code, Failure, Role};
 
 use super::{Planned, STEP_MS, find_node, recovery};
-use crate::decisions::formats;
 use crate::queries::databases::recovery::{Copies, advice, needs_operator};
 use crate::queries::databases::{cannot_lead, postgres};
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
-use crate::state::formats::not_yet;
-use crate::state::operation::{NewOperation, StepRecord, VOTE_FORMAT, Work, app_subject};
+use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
+use crate::state::rules::rules;
 use crate::state::{AppRecord, DatabaseRecord, ShardRecord, State, StoreKind};
 
 /// Copies of a database that nobody said a number for: a primary and two replicas.
@@ -19,8 +18,6 @@ pub(super) const DEFAULT_COPIES: u32 = 3;
 const PROMOTE_MS: u64 = 15_000;
 /// A PostgreSQL switchover allows 25 s each for the old primary's shutdown and for replay.
 const SWITCHOVER_MS: u64 = 60_000;
-/// The format of clusters whose nodes archive databases on PostgreSQL.
-const ARCHIVES_SINCE: u32 = 6;
 /// How long the first base of an archive may take before nobody waits for it any more;
 /// it is made all the same.
 const ARCHIVE_MS: u64 = 3_600_000;
@@ -123,7 +120,7 @@ pub(super) fn wait_step(app: &str, kind: StoreKind) -> StepRecord {
 /// Waits until new stores can fail over.
 pub(super) fn vote_step(stores: Vec<String>, state: &State) -> Option<StepRecord> {
     const TIMEOUT_MS: u64 = 60_000;
-    let is_needed = state.format >= VOTE_FORMAT && state.nodes.len() > 1 && !stores.is_empty();
+    let is_needed = state.nodes.len() > 1 && !stores.is_empty();
     let work = Work::ReplicasVote { stores };
     is_needed.then(|| StepRecord::new("wait for the replicas to vote", work, TIMEOUT_MS))
 }
@@ -260,7 +257,7 @@ pub(super) fn promote(
     }
     let role = database.kind.role();
     // A member of the pool first gets a voting replica.
-    let needs_vote = state.has_pool(role)
+    let needs_vote = rules(role).holds_copies
         && state.owns(node.id, role)
         && crate::queries::roles::candidates(role, state, view).iter().any(|it| it.id == node.id)
         && (database.kind != StoreKind::Postgres
@@ -297,7 +294,7 @@ pub(super) fn promote(
         ],
         compensation: vec![forget()],
     };
-    if state.has_pool(role) {
+    if rules(role).holds_copies {
         let pin = |node| Command::Database {
             database: database.name.clone(),
             change: DatabaseCommand::PinPrimary { shard, node },
@@ -320,15 +317,10 @@ pub(super) fn archive(
     name: &str,
     archive: Option<ArchiveSetting>,
     state: &State,
-    view: &View,
 ) -> Result<Planned, Failure> {
     let database = find_database(Some(name), state)?;
     if !database.kind.is_sql() || database.is_inactive() {
         return Err(Failure::new(Code::Usage, format!("{name} is not a database")));
-    }
-    if database.kind == StoreKind::Postgres && state.format < ARCHIVES_SINCE {
-        let waited_for = formats::waited_for(state, view);
-        return Err(not_yet("an archive of a database on PostgreSQL", &waited_for));
     }
     if database.archive == archive {
         return Ok(None);

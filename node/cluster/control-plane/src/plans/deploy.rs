@@ -3,7 +3,6 @@
 use rung_api::{Locale, ReleaseSource};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::Bucket;
-use rung_bundle::manifest::project::Declared;
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
 
@@ -32,12 +31,9 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     if let Some(bucket) = bucket.filter(|_| state.format >= Bucket::ACL_FORMAT) {
         bucket.honor_private_acl.get_or_insert(true);
     }
-    adoption::request(&mut release.manifest, adopt, &executions, state);
+    adoption::request(&mut release.manifest, adopt, &executions);
     let warnings = super::guard::check(&release.manifest, &executions, &guard, state, view)?;
     let inherited = super::volumes::inherit(&mut release.manifest, &guard, state)?;
-    if let Some(project) = &mut release.manifest.project {
-        project.declared.take_if(|_| state.format < Declared::FORMAT);
-    }
     if state.format < 22 {
         release.manifest.workers.values_mut().for_each(|it| it.has_strategy_key = false);
         release.manifest.cron.values_mut().for_each(|it| it.has_timeout_key = false);
@@ -85,7 +81,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let adopting = existing.filter(|_| manifest.adopted_files().is_some());
     steps.extend(adopting.into_iter().flat_map(|app| adoption::stop(app, drain)));
     let fills_volume = adopting.is_some() && manifest.project.is_none();
-    let is_checked = state.format >= 16 && manifest.wants_release_check() || fills_volume;
+    let is_checked = manifest.wants_release_check() || fills_volume;
     if manifest.release_command().is_some() {
         steps.push(runs::step("run the release command", &app, number, RunKind::Release));
     } else if is_checked {
@@ -110,7 +106,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     }
     steps.extend(super::projects::start(manifest, number, state));
     steps.extend(roll_out(&app, Some(number), ("start", Order::Forth), drain, state));
-    steps.push(make_current(&app, number, state));
+    steps.push(make_current(&app, number));
     if let Some(existing) = existing {
         crate::decisions::rollout::add_steps(&mut steps, existing, (number, manifest), state);
     }
@@ -198,8 +194,7 @@ fn build_steps(
         return Ok(Vec::new());
     }
     let platforms = crate::decisions::runs::platforms(state, view);
-    // In an older format, the caller refuses the manifest with the nodes to upgrade.
-    if platforms.is_empty() && state.format >= manifest.format() {
+    if platforms.is_empty() {
         return Err(Failure::new(Code::NoCandidate, "no node has reported its platform yet")
             .next("try again when `ctl status` shows the nodes"));
     }
@@ -296,7 +291,7 @@ fn compensation(
         return steps;
     };
     let mut steps = roll_out(app, Some(current), ("restore", Order::Back), drain, state);
-    steps.push(make_current(app, current, state));
+    steps.push(make_current(app, current));
     steps.push(forget(Command::DropRelease { app: app.to_owned(), release: number }));
     steps
 }

@@ -10,14 +10,12 @@ use crate::queries::databases::{copies, postgres};
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::database_upgrades::{
-    self, MoveStep, UpgradeCommand, UpgradeJob, UpgradeWork, command, move_target,
+    MoveStep, UpgradeCommand, UpgradeJob, UpgradeWork, command, move_target,
 };
 use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
 use crate::state::staging::predecessor;
 use crate::state::{DatabaseRecord, State, StoreKind};
 
-/// The first format in which an embedded database can replace one on PostgreSQL.
-const RETURN_FORMAT: u32 = 21;
 const COPY_MS: u64 = 24 * 3_600_000;
 /// The move is rolled back if its last round pauses clients for longer.
 const MAX_PAUSE_MS: u64 = 10_000;
@@ -96,9 +94,7 @@ pub(super) fn replace(name: &str, by: &str, state: &State) -> Result<Planned, Fa
     let refusal = Failure::new(Code::Precondition, format!("{by} cannot replace {name}"));
     let engine = match (old.kind, new.kind) {
         (StoreKind::Database, StoreKind::Postgres) => "PostgreSQL",
-        (StoreKind::Postgres, StoreKind::Database)
-            if state.format >= RETURN_FORMAT && predecessor(by) == Some(name) =>
-        {
+        (StoreKind::Postgres, StoreKind::Database) if predecessor(by) == Some(name) => {
             if let Some(other) = state.inactive_store(old.owner()) {
                 let next = format!("run `ctl db upgrade {} --finish` first", old.owner());
                 return Err(refusal.because(format!("{} is retained", other.name)).next(next));
@@ -118,10 +114,7 @@ pub(super) fn replace(name: &str, by: &str, state: &State) -> Result<Planned, Fa
     if declared == Some(Engine::Postgres) && new.kind == StoreKind::Database {
         result += "; warning: remove engine = \"postgres\" from rung.toml before the next deploy";
     }
-    let serves = match state.format >= database_upgrades::FORMAT {
-        true => Work::DatabaseUpgrade(UpgradeWork::Reopened { store: name.to_owned() }),
-        false => Work::DatabaseServes { database: name.to_owned() },
-    };
+    let serves = Work::DatabaseUpgrade(UpgradeWork::Reopened { store: name.to_owned() });
     let serves = StepRecord::new(format!("wait for the database {name}"), serves, CREATE_MS);
     let change = DatabaseCommand::Replace { by: by.to_owned() };
     Ok(Some(NewOperation {

@@ -168,7 +168,7 @@ pub(super) fn remove_node(
         compensation: Vec::new(),
     };
     if may_lose_data {
-        operation.set_effect(Effect::AcceptsDataLoss, state.format);
+        operation.set_effect(Effect::AcceptsDataLoss);
     }
     Ok(Some(operation))
 }

@@ -44,7 +44,7 @@ pub(super) fn check(
     operation.initial.splice(..0, consents);
     // The node then lets the files of the release replace those of the instance.
     if operation.kind == "deploy" && state.format >= OwnFiles::FORMAT {
-        operation.set_effect(Effect::AcceptsDataLoss, state.format);
+        operation.set_effect(Effect::AcceptsDataLoss);
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rung_bundle::Manifest;
-use rung_bundle::manifest::project::{Declared, NAMED_VOLUMES, Project, volume_key};
+use rung_bundle::manifest::project::{NAMED_VOLUMES, Project, volume_key};
 use rung_proto::run::RunKind;
 use rung_proto::{Code, Failure};
 
@@ -20,7 +20,7 @@ const MAX_VOLUME_IDENTITIES: usize = 512;
 /// Points each named volume to the directory that has its data. That is named after the volume's
 /// first key, which was its only identity before format 20.
 pub(super) fn locate_volumes(manifest: &mut Manifest, state: &State) {
-    let project = manifest.project.as_deref_mut().filter(|_| state.format >= Declared::FORMAT);
+    let project = manifest.project.as_deref_mut();
     let Some(Project { services, declared: Some(declared), .. }) = project else { return };
     let current = state.apps.get(&manifest.name).and_then(AppRecord::current_manifest);
     let mounted = current.map_or(&[][..], Manifest::volume_dirs);

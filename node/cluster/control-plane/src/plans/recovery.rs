@@ -5,22 +5,18 @@ use rung_proto::{Code, Failure, NodeId};
 
 use super::databases::{find_database, find_shard, shard_subject};
 use super::{Planned, STEP_MS, find_node};
-use crate::decisions::formats::waited_for;
 use crate::queries::databases::recovery::{Copies, missing_consent};
 use crate::queries::lifecycle::starting_member;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::operation::{NewOperation, StepRecord, Work};
-use crate::state::{DatabaseRecord, ShardRecord, State, StoreKind, formats};
+use crate::state::{DatabaseRecord, ShardRecord, State};
 
 /// How long the copy of a large database may take.
 const FOUND_MS: u64 = 3_600_000;
 
 /// The number of shards that a message names.
 const MAX_LISTED: usize = 20;
-
-/// Since this format nodes know what a recovery asks of a server of PostgreSQL.
-const POSTGRES_FORMAT: u32 = 5;
 
 pub(super) fn recover(
     database: &str,
@@ -145,10 +141,6 @@ pub(super) fn recover_shard(
     state: &State,
     view: &View,
 ) -> Result<Planned, Failure> {
-    if database.kind == StoreKind::Postgres && state.format < POSTGRES_FORMAT {
-        let what = "recovering a database on PostgreSQL";
-        return Err(formats::not_yet(what, &waited_for(state, view)));
-    }
     let shard = find_shard(database, number)?;
     let name = format!("{}/{number}", database.name);
     let copies = Copies::of(shard, state, view);

@@ -19,7 +19,6 @@ pub(super) fn move_home(
     view: &View,
 ) -> Result<Planned, Failure> {
     let (app, nodes) = (find_app(name, state)?, nodes_in(dc, state)?);
-    let has_preferences = state.format >= Relocation::FORMAT;
     let prefer = |destination| {
         let record = Relocation { preferred: Some(dc.into()), destination, ..Default::default() };
         let (app, record) = (name.to_owned(), Box::new(record));
@@ -36,7 +35,7 @@ pub(super) fn move_home(
         compensation: Vec::new(),
     };
     if app.home.as_deref() == Some(dc) {
-        let is_new = has_preferences && app.relocation.preferred != app.home;
+        let is_new = app.relocation.preferred != app.home;
         return Ok(is_new.then_some(operation));
     }
     let refuse = |why: String, next: &str| {
@@ -73,16 +72,15 @@ pub(super) fn move_home(
         if let Some(node) = shard.placement.primary.filter(|it| state.is_away(*it, Some(dc))) {
             let (store, node) = (store.kind.describe(name), state.node_name(node));
             let warning = format!("; warning: {store} stays on {node} until `ctl rebalance unpin`");
-            if index == 0 && has_preferences && app.home.is_some() {
+            if index == 0 && app.home.is_some() {
                 operation.result = format!("{name} prefers {dc}{warning}, and the app with it");
                 return Ok(Some(operation));
             }
             operation.result += &warning;
         }
     }
-    let start = has_preferences.then(|| prefer(Some((dc.to_owned(), MovePhase::Copying))));
-    operation.initial = Vec::from_iter(start);
-    if !has_preferences || app.home.is_none() {
+    operation.initial = vec![prefer(Some((dc.to_owned(), MovePhase::Copying)))];
+    if app.home.is_none() {
         let set = PlacementCommand::SetAppHome { app: name.to_owned(), dc: Some(dc.to_owned()) };
         operation.initial.push(Command::Placement(set));
     }

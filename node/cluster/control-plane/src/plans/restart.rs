@@ -9,9 +9,6 @@ use crate::queries::view::View;
 use crate::state::State;
 use crate::state::operation::{NewOperation, Work};
 
-/// The format from which every leader can decode a restart.
-pub const RESTART_FORMAT: u32 = 16;
-
 pub(super) fn restart(
     name: &str,
     prepared: Prepared,

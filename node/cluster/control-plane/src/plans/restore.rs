@@ -25,7 +25,7 @@ use crate::state::restore::{
     self, BackedUpStore, ForeignTarget, Restore, RestoreJob, RestoreTask, RestoredApp, StorePoint,
 };
 use crate::state::rules::{Credential, rules};
-use crate::state::staging::{JOINT_FORMAT, StagingCommand};
+use crate::state::staging::StagingCommand;
 use crate::state::{
     AppRecord, DatabaseRecord, State, StoreKind, VolumeCommand, VolumePhase, formats, words,
 };
@@ -62,10 +62,8 @@ pub fn restore(
             vec![Command::CreateApp { app: app.clone() }, Command::SetEnv { app, sealed, names }];
         operation.steps.push(apply("restore the generated secrets of its data", commands));
     }
-    if state.format >= restore::PARTIAL_FORMAT {
-        let work = Work::RestoreComplete { missing: request.missing.clone() };
-        operation.steps.push(StepRecord::new("check that nothing is missing", work, STEP_MS));
-    }
+    let work = Work::RestoreComplete { missing: request.missing.clone() };
+    operation.steps.push(StepRecord::new("check that nothing is missing", work, STEP_MS));
     safeguards::empty_cache(&mut operation, &request.name, state);
     if let Some(names) = &planner.prepared.shared_stores {
         safeguards::leave_stopped(&mut operation, request, names);
@@ -181,9 +179,6 @@ impl Planner<'_> {
                 .next(format!("as root on a node: {}-{major}", postgres::INSTALL)));
         }
         for citus in self.request.stores.iter().filter_map(|it| it.postgres.citus.as_ref()) {
-            if state.format < crate::state::citus::FORMAT {
-                return Err(formats::not_yet("sharded PostgreSQL", &waited_for(state, view)));
-            }
             let has_major =
                 |node: &rung_proto::NodeId| postgres::versions(*node, view).contains(&citus.major);
             let nodes = able.iter().map(|node| node.id).filter(has_major);
@@ -238,19 +233,14 @@ impl Planner<'_> {
 
     fn method(&self, store: &BackedUpStore) -> Method {
         let (name, state) = (self.store_name(store), self.state);
-        let can_stage = state.format >= JOINT_FORMAT && store.kind.is_staged(state.format);
         let Some(existing) = state.databases.get(&name) else {
-            return match state.volume_of_store(&name) {
-                Some(_) if can_stage => Method::Stage,
-                Some(_) => Method::Overwrite,
-                None => Method::Create,
-            };
+            return state.volume_of_store(&name).map_or(Method::Create, |_| Method::Stage);
         };
         // A database that has been upgraded since the backup loads a dump.
         let is_same_version =
             existing.postgres.major.is_none() || existing.postgres.major == store.postgres.major;
         match can_hold(existing, store) {
-            true if can_stage && is_same_version => Method::Stage,
+            true if store.kind.is_staged() && is_same_version => Method::Stage,
             true if lost_nodes(&name, state, self.view).is_none() => Method::Overwrite,
             _ => Method::Recreate,
         }
@@ -334,10 +324,8 @@ impl Planner<'_> {
             .extend((!switch.is_empty()).then(|| apply("switch to the restored data", switch)));
         let first =
             irreversible.iter_mut().find(|it| !matches!(it.work, Work::DatabaseServes { .. }));
-        match first {
-            _ if self.state.format < JOINT_FORMAT => operation.compensation.clear(),
-            Some(step) => step.effect = Some(Effect::ReplacesData),
-            None => {}
+        if let Some(step) = first {
+            step.effect = Some(Effect::ReplacesData);
         }
         operation.steps.extend(irreversible.into_iter().chain(waits));
         Ok(())
@@ -525,16 +513,14 @@ impl Planner<'_> {
             maintenance: saved.maintenance,
             blocked: saved.blocked.iter().copied().collect(),
         };
-        if self.state.format >= crate::state::store_variables::FORMAT {
-            // The app uses the stores that it used at the time of the backup.
-            let stores = self.request.stores.iter().map(|store| store.kind.role());
-            let has_cache = saved.releases.values().any(|it| it.manifest.cache.is_some());
-            let roles = Vec::from_iter(stores.chain(has_cache.then_some(rung_proto::Role::Cache)));
-            for release in restored.releases.values_mut() {
-                release.settle_legacy_stores(&saved.env_names, &roles);
-                if self.state.format >= crate::state::store_variables::FIXED_FORMAT {
-                    release.implicit_stores.get_or_insert_with(|| roles.iter().copied().collect());
-                }
+        // The app uses the stores that it used at the time of the backup.
+        let stores = self.request.stores.iter().map(|store| store.kind.role());
+        let has_cache = saved.releases.values().any(|it| it.manifest.cache.is_some());
+        let roles = Vec::from_iter(stores.chain(has_cache.then_some(rung_proto::Role::Cache)));
+        for release in restored.releases.values_mut() {
+            release.settle_legacy_stores(&saved.env_names, &roles);
+            if self.state.format >= crate::state::store_variables::FIXED_FORMAT {
+                release.implicit_stores.get_or_insert_with(|| roles.iter().copied().collect());
             }
         }
         let Some(existing) = self.existing().filter(|app| !app.releases.is_empty()) else {

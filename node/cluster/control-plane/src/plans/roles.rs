@@ -42,7 +42,7 @@ pub(super) fn scale_role(
     let pinned = state.nodes.values().filter(|n| n.pins.get(&role) == Some(&Pin::Include)).count();
     // The pinned members of a pool that is wider than the count do not all hold every store.
     let is_wide =
-        state.has_pool(role) && state.role(role).owners.len() > state.role(role).want as usize;
+        rules(role).holds_copies && state.role(role).owners.len() > state.role(role).want as usize;
     if pinned > count as usize && !is_wide {
         return Err(Failure::new(
             Code::Precondition,
@@ -94,7 +94,7 @@ fn take_on(
     from: Option<NodeId>,
     state: &State,
 ) -> (Vec<Command>, Vec<Command>) {
-    let (mut commands, mut back) = match state.has_pool(role) {
+    let (mut commands, mut back) = match rules(role).holds_copies {
         true => scheduling::pin_replicas(role, node.id, from, state),
         false => Default::default(),
     };
@@ -170,7 +170,7 @@ pub(super) fn add_role(
     let node = find_node(name, state)?;
     let mut shards = state.stores_of(role).flat_map(|store| store.shards.values());
     let lacks = |set: &ReplicaSet| !set.keeps(node.id) && !set.pinned.contains(&node.id);
-    let lacks_replica = state.has_pool(role) && shards.any(|shard| lacks(&shard.placement));
+    let lacks_replica = rules(role).holds_copies && shards.any(|shard| lacks(&shard.placement));
     let is_complete = has_role(node.id, role, state, view) && !lacks_replica;
     if is_complete && state.pin(node.id, role) == Some(Pin::Include) {
         return Ok(None);
@@ -182,7 +182,7 @@ pub(super) fn add_role(
         Owners::Voters => refuse_too_many_pinned_voters(node, None, state)?,
         // Nobody else is to lose the role because one more gets it.
         Owners::Asked if !is_complete => {
-            let max = if state.has_pool(role) { had.want } else { u32::MAX };
+            let max = if rules(role).holds_copies { had.want } else { u32::MAX };
             let others = had.owners.keys().filter(|owner| **owner != node.id).count() as u32;
             let want = had.want.max(others.min(max) + 1);
             if want != had.want {
@@ -317,7 +317,7 @@ pub(super) fn move_role(
     // later, so the exclusion is lifted when it has stopped.
     let exclude = Command::SetPin { node: from.id, role, pin: Some(Pin::Exclude) };
     let lift = Command::SetPin { node: from.id, role, pin: None };
-    if role == Role::Control || state.has_pool(role) {
+    if role == Role::Control || rules(role).holds_copies {
         // Voters and replicas leave their group only when their successors have caught up.
         initial.push(exclude);
     } else {

@@ -6,14 +6,13 @@ use rung_proto::{Code, Failure, NodeId, Role};
 use super::databases::{database_subject, find_database};
 use super::roles::{refuse_too_few_nodes, role_subject};
 use super::{Planned, STEP_MS, drain_step_ms};
-use crate::decisions::formats::waited_for;
 use crate::decisions::scheduler;
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand, SchedulerCommand};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::rules::rules;
-use crate::state::{Pin, PoolRecord, Scheduling, State, formats, words};
+use crate::state::{Pin, PoolRecord, State, words};
 
 /// `size` is `None` for a pool that grows automatically.
 pub(super) fn scale_pool(
@@ -133,9 +132,6 @@ pub(super) fn pin_replicas(
 }
 
 pub(super) fn rebalance(action: Rebalance, state: &State, view: &View) -> Result<Planned, Failure> {
-    if state.format < Scheduling::FORMAT {
-        return Err(formats::not_yet("rebalancing", &waited_for(state, view)));
-    }
     let change = |command, summary: &str, result: &str| {
         setting("rebalance", command, summary.to_owned(), result.to_owned())
     };

@@ -76,7 +76,7 @@ pub(super) fn check(
             _ if own.is_empty() => None,
             Binding::Declared => Some(format!("[{role}] overrides the app's own {names}")),
             Binding::Legacy => {
-                let Finding { message, next, .. } = store.legacy_finding(name, &own, state);
+                let Finding { message, next, .. } = store.legacy_finding(name, &own);
                 Some(format!("{message}; {next}"))
             }
             Binding::Unbound if was_bound == Some(true) => {

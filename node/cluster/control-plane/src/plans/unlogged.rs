@@ -29,7 +29,7 @@ pub(super) fn check(
                 continue;
             }
             if is_accepted && operation.steps.iter().all(|step| step.effect.is_none()) {
-                operation.set_effect(Effect::MayEmptyUnloggedTables, state.format);
+                operation.set_effect(Effect::MayEmptyUnloggedTables);
             }
             let tables = immovable_tables(shard.group, view);
             losses.extend(tables.map(|it| format!("{} in {}", it.names.join(", "), store.name)));

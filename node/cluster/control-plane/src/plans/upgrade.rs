@@ -7,12 +7,11 @@ use rung_api::{Binary, UpgradeRequest};
 use rung_proto::{Code, Failure, GroupId, NodeId};
 
 use super::{Planned, STEP_MS, drain_step_ms, find_node, node_subject};
-use crate::decisions::formats::waited_for;
 use crate::queries::view::View;
 use crate::queries::{losses, upgrade};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::upgrade::{Baseline, KIND, UpgradeTask};
-use crate::state::{NodeRecord, State, formats};
+use crate::state::{NodeRecord, State};
 
 const STAGE_MS: u64 = 900_000;
 const HEALTH_TIMEOUTS_MS: RangeInclusive<u64> = 10_000..=86_400_000;
@@ -23,9 +22,6 @@ pub(super) fn plan(
     view: &View,
 ) -> Result<Planned, Failure> {
     validate(request)?;
-    if state.format < crate::state::upgrade::FORMAT {
-        return Err(formats::not_yet("`ctl upgrade`", &waited_for(state, view)));
-    }
     if let Some(running) = upgrade::running(state) {
         let id = running.id;
         return Err(Failure::new(Code::OperationRunning, "an upgrade is in progress")

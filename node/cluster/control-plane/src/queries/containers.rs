@@ -9,8 +9,6 @@ use crate::queries::sandbox::reasons;
 use crate::queries::view::View;
 use crate::state::State;
 
-/// The first format with [`rung_bundle::manifest::Container::is_required`].
-const FORMAT: u32 = 19;
 const REMEDY: &str = "correct that on those nodes, and restart rungd there";
 
 fn is_unable(node: NodeId, view: &View) -> bool {
@@ -44,8 +42,7 @@ pub(crate) fn settle(manifest: &mut Manifest, state: &State, view: &View) {
     let home = state.volumes.get(&manifest.name).and_then(|volume| volume.node());
     let is_able = home.map_or_else(|| has_able_node(state, view), |node| !is_unable(node, view));
     if let Some(container) = manifest.image.as_mut().and_then(|it| it.container.as_mut()) {
-        container.is_required =
-            state.format >= FORMAT && (is_able || current.is_some_and(is_required));
+        container.is_required = is_able || current.is_some_and(is_required);
     }
 }
 
@@ -97,7 +94,6 @@ mod tests {
                 more_layers: Vec::new(),
                 workdir: "/".into(),
                 container: Some(Box::new(Container { is_required, ..Container::default() })),
-                has_new_keys: true,
             };
             let manifest = Manifest { image: Some(image), ..samples::manifest("box", 1) };
             assert_eq!(may_run(&manifest, node, &state, &view), !is_required);

@@ -6,7 +6,6 @@ use rung_proto::NodeId;
 
 use super::lifecycle::last_voters;
 use super::view::View;
-use crate::state::regions::Relocation;
 use crate::state::{ShardRecord, State};
 
 /// A shard weighs one, plus one for each of these that it stores.
@@ -16,7 +15,7 @@ const WEIGHT_BYTES: u64 = 64 << 20;
 /// its majority, so that little is copied, or else where the control group has.
 pub(crate) fn main_dc<'a>(state: &'a State, view: &View) -> Option<&'a str> {
     let dcs = BTreeSet::from_iter(state.nodes.values().map(|node| &node.dc));
-    if dcs.len() != 2 || state.format < Relocation::FORMAT || state.databases.is_empty() {
+    if dcs.len() != 2 || state.databases.is_empty() {
         return None;
     }
     let mut sizes = BTreeMap::new();

@@ -9,9 +9,6 @@ use crate::queries::lifecycle::last_voters;
 use crate::queries::view::View;
 use crate::state::{ShardRecord, State};
 
-/// The cluster format of disk heartbeats, page checksums and the repair of logs in place.
-pub const FORMAT: u32 = 18;
-
 /// The kind of fault that a node reports for some time after its disk has stalled.
 pub const PROBATION: &str = "probation";
 

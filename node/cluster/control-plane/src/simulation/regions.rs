@@ -299,17 +299,3 @@ fn counts_and_capacity_refer_to_the_home() {
     let tiers = capacity::tiers(state, &view);
     assert_eq!(tiers.iter().find(|it| it.tier == "web").unwrap().nodes, 2);
 }
-
-#[test]
-fn before_format_20_a_home_has_no_preference_and_does_not_follow() {
-    let mut world = World::launch_in(19, 0, &THREE[..3]);
-    world.tick_ms = 1000;
-    world.complete(&Change::Deploy { bundle: Digest([1; 32]) }, Some(release(1, "[db]")));
-    world.set_round_trips(80_000);
-    world.complete(&Change::MoveHome { app: APP.into(), dc: "west".into() }, None);
-    assert_eq!(world.gathered_home(2), "west");
-    world.node(NodeId(2)).report.unreachable = vec![NodeId(1)];
-    world.pass_seconds(30);
-    assert!(world.state().apps[APP].relocation.is_default());
-    assert!(super::histories::violation(|| world.check_locality()).is_some());
-}

@@ -22,8 +22,8 @@ fn retiring(world: &World) -> Vec<NodeId> {
     world.state().instances.values().filter(|it| it.retiring).map(|it| it.node).collect()
 }
 
-fn with_four_workers(format: u32) -> World {
-    let mut world = World::launch_in(format, 1, &["east", "west", "east", "west", "east"]);
+fn with_four_workers() -> World {
+    let mut world = World::launch(1, &["east", "west", "east", "west", "east"]);
     run(&mut world, deploy_with_workers("notes", 1, 0, 4));
     autoscale(&mut world, 4);
     world
@@ -31,7 +31,7 @@ fn with_four_workers(format: u32) -> World {
 
 #[test]
 fn scale_in_retires_workers_and_scale_out_does_not_wait_for_them() {
-    let mut world = with_four_workers(FORMAT);
+    let mut world = with_four_workers();
     autoscale(&mut world, 0);
     assert_eq!(retiring(&world).len(), 4);
     autoscale(&mut world, 4);
@@ -40,7 +40,7 @@ fn scale_in_retires_workers_and_scale_out_does_not_wait_for_them() {
 
 #[test]
 fn operations_drain_workers_that_are_already_retiring() {
-    let mut before = with_four_workers(FORMAT);
+    let mut before = with_four_workers();
     autoscale(&mut before, 0);
     let remove = plain(Change::RemoveApp { app: "notes".to_owned() });
     let (fixed, bounds) = (scale_workers("notes", 0, 0), scale_workers("notes", 0, 2));
@@ -60,14 +60,14 @@ fn operations_drain_workers_that_are_already_retiring() {
 
 #[test]
 fn lower_bounds_drain_workers() {
-    let mut world = with_four_workers(FORMAT);
+    let mut world = with_four_workers();
     run(&mut world, scale_workers("notes", 0, 2));
     assert_eq!(world.state().processes_of("notes", Some("resize")).count(), 2);
 }
 
 #[test]
 fn a_deploy_does_not_wait_for_a_scale_in_of_its_own_release() {
-    let mut world = with_four_workers(FORMAT);
+    let mut world = with_four_workers();
     let (change, prepared) = deploy_with_workers("notes", 2, 0, 4);
     let id = world.begin(&change, prepared).unwrap();
     let has_new_worker = |world: &World| {
@@ -81,11 +81,4 @@ fn a_deploy_does_not_wait_for_a_scale_in_of_its_own_release() {
     autoscale(&mut world, 0);
     assert_eq!(world.operation(id).state, OperationState::Done);
     assert!(!retiring(&world).is_empty());
-}
-
-#[test]
-fn scale_in_drains_workers_before_every_node_is_upgraded() {
-    let mut world = with_four_workers(7);
-    autoscale(&mut world, 0);
-    assert_eq!(world.state().processes_of("notes", Some("resize")).count(), 0);
 }

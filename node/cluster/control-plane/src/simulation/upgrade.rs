@@ -6,24 +6,20 @@ use crate::samples::{Applies, put_release};
 use crate::state::Scale;
 
 #[test]
-fn a_cluster_goes_on_while_its_nodes_are_upgraded_and_then_has_the_new_roles() {
+fn a_cluster_goes_on_while_its_nodes_are_upgraded_and_then_has_the_new_format() {
     for seed in 0..seeds(6) {
-        let mut world = World::launch_in(1, seed, &["east", "west", "east", "west"]);
+        let mut world = World::launch_in(FORMAT - 1, seed, &["east", "west", "east", "west"]);
         let (change, prepared) = deploy("notes", 1, 3);
         world.begin(&change, prepared).unwrap();
         world.settle();
         let nodes: Vec<NodeId> = world.nodes.keys().copied().collect();
         for node in nodes {
             // What is new is refused, and says why, for as long as one is missing.
-            let (change, prepared) = deploy_with_workers("shop", 1, 0, 2);
+            let (change, mut prepared) = deploy_with_workers("shop", 1, 0, 2);
+            prepared.release.as_mut().unwrap().manifest.persist_files = Some(false);
             let refused = world.plan(&change, prepared).unwrap_err();
             assert!(refused.why.contains("runs 0.1.0"), "{refused}");
-            assert_eq!(world.state().format, 1);
-            assert!(
-                Role::ALL
-                    .iter()
-                    .all(|role| { role.format() == 1 || !world.state().roles.contains_key(role) })
-            );
+            assert_eq!(world.state().format, FORMAT - 1);
             world.die(node);
             world.tick();
             world.nodes.get_mut(&node).unwrap().format = FORMAT;

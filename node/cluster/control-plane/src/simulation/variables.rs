@@ -39,14 +39,6 @@ fn bad_variables_are_rolled_back_and_the_old_processes_keep_running() {
 }
 
 #[test]
-fn variables_can_be_changed_before_every_node_is_upgraded() {
-    let mut world = World::launch_in(7, 1, &["east", "east", "east"]);
-    run(&mut world, deploy("notes", 1, 2), false);
-    let id = run(&mut world, set_env("notes"), false);
-    assert_eq!(world.operation(id).state, OperationState::Done);
-}
-
-#[test]
 fn a_restart_replaces_every_instance_unless_the_new_ones_fail() {
     let mut world = World::five(1);
     run(&mut world, deploy("notes", 1, 4), false);

@@ -16,9 +16,6 @@ pub struct PublicAddress {
 }
 
 impl PublicAddress {
-    /// The format that added [`NodeRecord::addresses`].
-    pub const FORMAT: u32 = 11;
-
     /// An address that the machine holds.
     pub fn direct(address: IpAddr) -> Self {
         Self { advertised: address, local: address }

@@ -36,9 +36,6 @@ pub struct ReceiverRecord {
 }
 
 impl AlertSettings {
-    /// The format that introduced alerts.
-    pub const FORMAT: u32 = 12;
-
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

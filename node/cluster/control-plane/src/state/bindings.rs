@@ -129,6 +129,5 @@ mod tests {
         let command = Command::SetVerifier { app, role: Role::Cache, verifier };
         assert_eq!(decode::<Command>(&encode(&old)).unwrap(), command);
         assert_eq!(decode::<Value>(&encode(&command)).unwrap(), old);
-        assert_eq!(command.format(), 4);
     }
 }

@@ -8,10 +8,6 @@ use crate::state::PostgresRecord;
 use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
 use crate::state::operation::{OperationRecord, StepRecord, Work};
 
-pub const FORMAT: u32 = 15;
-/// The format of `ctl shard undo` and of pending reference tables.
-pub const UNDO_FORMAT: u32 = 18;
-
 /// A step of enabling Citus for a database.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -70,16 +66,6 @@ pub enum CitusJob {
     CheckSpace,
     /// Makes all tables ordinary tables of shard 0.
     Undistribute,
-}
-
-impl CitusJob {
-    pub(crate) fn format(&self) -> u32 {
-        match self {
-            Self::CheckRoles => rung_api::DatabaseRole::FORMAT,
-            Self::CheckSpace | Self::Undistribute => UNDO_FORMAT,
-            _ => FORMAT,
-        }
-    }
 }
 
 impl OperationRecord {

@@ -1,6 +1,5 @@
 //! The record of a clock correction; see [`crate::decisions::clock`].
 
-pub const FORMAT: u32 = 12;
 /// The kind of the event that records a correction.
 pub const EVENT: &str = "clock-corrected";
 /// Smaller errors pass with time, and may be differences between the nodes' clocks.

@@ -9,8 +9,6 @@ use crate::state::command::{Command, DatabaseCommand};
 use crate::state::operation::{OperationRecord, Work};
 use crate::state::{DatabaseRecord, State, StoreKind};
 
-pub const FORMAT: u32 = 12;
-pub const MOVE_FORMAT: u32 = 20;
 /// Precedes the name of an embedded database in that of its successor on PostgreSQL.
 pub const MOVE_PREFIX: &str = "move/";
 /// The kind of the operations that upgrade a database or roll an upgrade back.

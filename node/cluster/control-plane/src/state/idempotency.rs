@@ -13,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use crate::state::State;
 use crate::state::operation::NewOperation;
 
-/// The first format in which every node records decisions.
-pub const FORMAT: u32 = 8;
 /// The number of decisions that the state retains.
 pub const MAX_DECISIONS: usize = 512;
 
@@ -28,10 +26,9 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// A key for a new change, or `None` while the cluster may have nodes that ignore keys.
-    pub fn issue(state: &State, nonce: u64) -> Option<Self> {
-        let key = Self { generation: state.generation, index: state.index, nonce };
-        (state.format >= FORMAT).then_some(key)
+    /// A key for a new change.
+    pub fn issue(state: &State, nonce: u64) -> Self {
+        Self { generation: state.generation, index: state.index, nonce }
     }
 }
 
@@ -107,7 +104,7 @@ mod tests {
     use crate::state::command::{Answer, Command};
 
     fn issue(machine: &Machine, nonce: u64) -> IdempotencyKey {
-        IdempotencyKey::issue(&machine.state, nonce).unwrap()
+        IdempotencyKey::issue(&machine.state, nonce)
     }
 
     fn start(key: IdempotencyKey) -> Command {
@@ -161,15 +158,6 @@ mod tests {
         assert_eq!(machine.state.key_status(key), KeyStatus::Undecided);
         machine.done(Command::BeginGeneration { generation: 2, node: NodeId(1) });
         assert_eq!(machine.state.key_status(key), KeyStatus::Expired);
-    }
-
-    #[test]
-    fn a_cluster_with_older_nodes_has_no_keys() {
-        let mut machine = cluster(&["east"]);
-        let key = issue(&machine, 1);
-        machine.state.format = FORMAT - 1;
-        assert_eq!(IdempotencyKey::issue(&machine.state, 1), None);
-        assert!(machine.run(start(key)).is_err());
     }
 
     #[test]

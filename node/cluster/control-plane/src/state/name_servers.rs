@@ -14,9 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{NodeRecord, State};
 
-/// The format that stores the numbers. Before it, they are positions in the order of joining.
-pub const FORMAT: u32 = 11;
-
 /// The name servers by number, including those whose node has released the role.
 pub type NameServers = BTreeMap<u32, NameServerRecord>;
 

@@ -97,9 +97,6 @@ pub enum Work {
     RestoreComplete { missing: Vec<String> },
 }
 
-/// The first format with [`Work::ReplicasVote`].
-pub const VOTE_FORMAT: u32 = 20;
-
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StepRecord {
     pub name: String,
@@ -139,8 +136,7 @@ pub enum Effect {
     MayEmptyUnloggedTables,
 }
 
-/// Operations from before this format record an [`Effect`] only as one of the suffixes below.
-const EFFECT_FORMAT: u32 = 18;
+/// Stored operations may record an [`Effect`] only as one of these suffixes.
 const DATA_LOSS_SUFFIX: &str = ", accepting a loss of data";
 const BUILD_SUFFIX: &str = "; public ones reach its pages with the next `ctl deploy`";
 
@@ -183,13 +179,13 @@ pub struct NewOperation {
 }
 
 impl NewOperation {
-    pub(crate) fn set_effect(&mut self, effect: Effect, format: u32) {
+    pub(crate) fn set_effect(&mut self, effect: Effect) {
         match effect {
             Effect::AcceptsDataLoss => self.summary.push_str(DATA_LOSS_SUFFIX),
             Effect::OutdatesBuild => self.result.push_str(BUILD_SUFFIX),
             Effect::ReplacesData | Effect::MayEmptyUnloggedTables => {}
         }
-        if let Some(step) = self.steps.last_mut().filter(|_| format >= EFFECT_FORMAT) {
+        if let Some(step) = self.steps.last_mut() {
             step.effect = Some(effect);
         }
     }

@@ -2,9 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The first cluster format with password IDs and rotation.
-pub const FORMAT: u32 = 14;
-
 /// The history of a store's password.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -21,8 +21,6 @@ pub struct Regions {
 }
 
 impl Regions {
-    pub const FORMAT: u32 = 19;
-
     pub fn is_empty(&self) -> bool {
         self.distant.is_empty() && self.names.is_empty()
     }
@@ -71,8 +69,6 @@ pub enum MovePhase {
 }
 
 impl Relocation {
-    pub const FORMAT: u32 = 20;
-
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

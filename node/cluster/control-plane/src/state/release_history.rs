@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::AppRecord;
 
-/// The first cluster format with a release history.
-pub const FORMAT: u32 = 14;
 const MAX_ENTRIES: usize = 30;
 
 /// By release number. An entry outlives the files of its release.
@@ -127,12 +125,12 @@ mod tests {
     #[test]
     fn releases_of_an_older_format_join_the_history() {
         let mut machine = cluster(&["east"]);
-        machine.state.format = FORMAT - 1;
+        machine.state.format = 13;
         let targets = [1, 2, 3].map(|release| deploy(&mut machine, release));
         assert_eq!(targets, [None, Some(1), Some(2)]);
         activate(&mut machine, 2);
         assert!(machine.state.apps["shop"].history.is_empty());
-        machine.state.format = FORMAT;
+        machine.state.format = 14;
         assert_eq!(deploy(&mut machine, 4), Some(2));
         assert_eq!(activate(&mut machine, 2), Some(1));
     }

@@ -13,9 +13,6 @@ use crate::state::{AppRecord, PostgresRecord, ReleaseRecord, Scale, StoreKind, W
 
 /// The kind of the operations that restore an app.
 pub const OPERATION: &str = "restore";
-/// The cluster format that adds partial restores, repairs of the target, session tokens and
-/// delayed changes of the retention period.
-pub const PARTIAL_FORMAT: u32 = 14;
 
 /// The cluster format from which a restore empties the app's cache.
 pub const CACHE_FORMAT: u32 = 22;

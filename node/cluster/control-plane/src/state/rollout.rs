@@ -4,11 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::InstanceRecord;
 
-/// The first format with [`super::operation::Work::Watch`].
-pub const FORMAT: u32 = 18;
-/// The first format that watches a change of variables.
-pub const ENV_FORMAT: u32 = 20;
-
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Watch {
     pub app: String,

@@ -6,7 +6,6 @@ use rung_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 
 use super::{DatabaseRecord, State};
-use crate::state::rules::rules;
 
 /// How long after `ctl rebalance` optional moves start without the usual delay.
 const REQUEST_MS: u64 = 60_000;
@@ -82,11 +81,6 @@ impl ReplicaSet {
 }
 
 impl Scheduling {
-    /// The format that introduced the scheduler.
-    pub const FORMAT: u32 = 15;
-    /// The format that introduced `ctl grow`.
-    pub const GROW_FORMAT: u32 = 18;
-
     pub fn is_hot(&self, store: &str, shard: u32) -> bool {
         self.hot.get(store).is_some_and(|shards| shards.contains(&shard))
     }
@@ -106,11 +100,6 @@ impl Scheduling {
 }
 
 impl State {
-    /// Whether the scheduler places the replicas of a role's stores.
-    pub fn has_pool(&self, role: Role) -> bool {
-        self.format >= Scheduling::FORMAT && rules(role).holds_copies
-    }
-
     /// The stores that a role's nodes hold.
     pub fn stores_of(&self, role: Role) -> impl Iterator<Item = &DatabaseRecord> {
         self.databases.values().filter(move |store| store.kind.role() == role)
@@ -145,6 +134,6 @@ impl State {
 
     /// Whether moves that only improve the balance are allowed.
     pub fn may_rebalance(&self) -> bool {
-        self.format >= Scheduling::FORMAT && !self.scheduling.paused
+        !self.scheduling.paused
     }
 }

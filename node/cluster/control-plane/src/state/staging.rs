@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{DatabaseRecord, ShardRecord};
 
-/// The cluster format that introduced staged stores.
-pub const FORMAT: u32 = 14;
-/// From this format, queues and Redis are staged too, and an app's stores switch together.
-pub const JOINT_FORMAT: u32 = 18;
 const PREFIX: &str = "restore/";
 
 /// One attempt to replace a database.

@@ -141,14 +141,13 @@ impl Store {
     }
 
     /// The choice that the operator has about a [`Binding::Legacy`].
-    pub(crate) fn legacy_finding(self, app: &str, own: &[&str], state: &State) -> Finding {
+    pub(crate) fn legacy_finding(self, app: &str, own: &[&str]) -> Finding {
         let (Self { role, noun, .. }, own) = (self, own.join(" and "));
-        let when = if state.format < FORMAT { " after the upgrade has finished" } else { "" };
         let message =
             format!("{app} has no [{role}], but still uses Rung's {noun} instead of its own {own}");
         let next = format!(
             "to keep Rung's {noun}, add [{role}] to rung.toml; to switch, remove {own} from the \
-             app, and set it again{when}"
+             app, and set it again"
         );
         Finding::new(Severity::Warning, "store-variables", message, &next).of_app(app)
     }
@@ -229,7 +228,7 @@ pub fn findings(state: &State) -> Vec<Finding> {
         let release = app.releases.get(&app.current?)?;
         let own = store.own_variables(&release.manifest, &app.env_names);
         (store.binding(release, &app.env_names, state) == Binding::Legacy)
-            .then(|| store.legacy_finding(&app.name, &own, state))
+            .then(|| store.legacy_finding(&app.name, &own))
     };
     state.apps.values().flat_map(|app| STORES.map(|it| (app, it))).filter_map(finding).collect()
 }

@@ -55,17 +55,6 @@ impl StoreKind {
         }
     }
 
-    /// The format that a cluster speaks at least when it may have one.
-    pub fn format(self) -> u32 {
-        match self {
-            StoreKind::Postgres => 4,
-            StoreKind::Volume => rung_bundle::manifest::Volume::FORMAT,
-            StoreKind::Database | StoreKind::Queue | StoreKind::Files | StoreKind::Redis => {
-                self.role().format()
-            }
-        }
-    }
-
     /// What executes the statements of databases of this kind.
     pub fn engine(self) -> Engine {
         match self {
@@ -107,14 +96,8 @@ impl StoreKind {
 
     /// Whether a restore builds a new store beside the old one. A bucket is restored in place, so
     /// that only the objects that differ are downloaded.
-    pub fn is_staged(self, format: u32) -> bool {
-        match self {
-            StoreKind::Database | StoreKind::Postgres | StoreKind::Volume => {
-                format >= super::staging::FORMAT
-            }
-            StoreKind::Queue | StoreKind::Redis => format >= super::staging::JOINT_FORMAT,
-            StoreKind::Files => false,
-        }
+    pub fn is_staged(self) -> bool {
+        self != StoreKind::Files
     }
 
     /// Whether clients use it by SQL.

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// The kind of the operation, and its subject.
 pub const KIND: &str = "upgrade";
-pub const FORMAT: u32 = 12;
 
 /// One step of an upgrade.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

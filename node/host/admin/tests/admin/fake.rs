@@ -298,6 +298,19 @@ impl Backend for Fake {
         Box::pin(async { Ok(self.state().status.clone()) })
     }
 
+    fn idempotency_key(&self) -> String {
+        "key".to_owned()
+    }
+
+    fn keyed_change(
+        &self,
+        request: ChangeRequest,
+        _: String,
+        _: bool,
+    ) -> Answer<'_, rung_admin::ChangeOutcome> {
+        Box::pin(async move { Ok(self.change(request).await) })
+    }
+
     fn change(&self, request: ChangeRequest) -> Answer<'_, ChangeAnswer> {
         Box::pin(async move {
             let (script, index) = {

@@ -127,9 +127,8 @@ impl Backend for NodeBackend {
         Box::pin(async move { self.submit(LeaderRequest::Change(request)).await? })
     }
 
-    fn idempotency_key(&self) -> Option<String> {
-        let key = IdempotencyKey::issue(&self.node.host.control.state(), rand::random());
-        key.map(|key| key.to_string())
+    fn idempotency_key(&self) -> String {
+        IdempotencyKey::issue(&self.node.host.control.state(), rand::random()).to_string()
     }
 
     fn keyed_change(

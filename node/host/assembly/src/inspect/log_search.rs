@@ -41,7 +41,7 @@ struct Search {
 }
 
 impl Search {
-    async fn compile(node: &Node, wanted: LogSearch) -> Result<Self, Failure> {
+    async fn compile(node: &Node, mut wanted: LogSearch) -> Result<Self, Failure> {
         wanted.lines = wanted.lines.min(MAX_LINES);
         let mask = match wanted.app.as_deref().filter(|_| wanted.grep_masked) {
             Some(app) => Some(node.host.secret_mask(app).await?),

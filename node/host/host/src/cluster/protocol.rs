@@ -60,13 +60,13 @@ pub mod service {
     pub const BACKUPS: u16 = 19;
     /// Replication of the history of metrics.
     pub const HISTORY: u16 = 24;
-    /// A node's wall clock, from format 16 on.
+    /// A node's wall clock.
     pub const CLOCK: u16 = 44;
-    /// The counter of disk heartbeats, from format 18 on.
+    /// The counter of disk heartbeats.
     pub const DISK_HEARTBEAT: u16 = 55;
-    /// Tests the network of a node's containers. Since format 20.
+    /// Tests the network of a node's containers.
     pub const CONTAINER_NETWORK: u16 = 58;
-    /// The files that an app has written into its own folder. From format 16 on.
+    /// The files that an app has written into its own folder.
     pub const UNSAVED_FILES: u16 = 41;
 }
 
@@ -92,7 +92,7 @@ pub const STREAM_BUNDLE: StreamKind = StreamKind(3);
 pub const STREAM_FOLLOW: StreamKind = StreamKind(4);
 /// Log lines.
 pub const STREAM_LOGS: StreamKind = StreamKind(5);
-/// A search in the logs of a node, since format 12.
+/// A search in the logs of a node.
 pub const STREAM_LOG_SEARCH: StreamKind = StreamKind(15);
 /// Statements for a copy of a database.
 pub const STREAM_SQL: StreamKind = StreamKind(6);
@@ -100,7 +100,7 @@ pub const STREAM_SQL: StreamKind = StreamKind(6);
 pub const STREAM_QUEUE: StreamKind = StreamKind(7);
 /// Between a client and the server of a database on PostgreSQL.
 pub const STREAM_POSTGRES: StreamKind = StreamKind(8);
-/// A forwarded backup or restore of a database, since format 14.
+/// A forwarded backup or restore of a database.
 pub const STREAM_DUMP: StreamKind = StreamKind(20);
 /// Commands of a cache's client for the node that has its keys.
 pub const STREAM_CACHE: StreamKind = StreamKind(9);
@@ -108,7 +108,7 @@ pub const STREAM_CACHE: StreamKind = StreamKind(9);
 pub const STREAM_REDIS: StreamKind = StreamKind(16);
 /// A client that attaches to the run whose id is the header.
 pub const STREAM_RUN: StreamKind = StreamKind(10);
-/// A volume that moves to the calling node, since format 16.
+/// A volume that moves to the calling node.
 pub const STREAM_VOLUME: StreamKind = StreamKind(30);
 /// A blob of a bucket.
 pub const STREAM_FILES: StreamKind = StreamKind(11);
@@ -221,7 +221,7 @@ pub struct Contact {
 #[serde(rename_all = "snake_case")]
 pub enum LeaderRequest {
     Change(ChangeRequest),
-    /// A change that is made at most once, however often it is sent. Format 8.
+    /// A change that is made at most once, however often it is sent.
     KeyedChange {
         request: ChangeRequest,
         key: IdempotencyKey,
@@ -264,9 +264,9 @@ pub enum LeaderRequest {
     },
     /// Who takes part in the control group, confirmed by a quorum.
     Members,
-    /// The last entry of the control log, confirmed by a quorum. Format 11.
+    /// The last entry of the control log, confirmed by a quorum.
     Position,
-    /// Writes a remote operator's access to secrets or data to the audit log. Format 11.
+    /// Writes a remote operator's access to secrets or data to the audit log.
     RecordAccess {
         token_hash: Digest,
         action: String,
@@ -283,27 +283,27 @@ pub enum LeaderRequest {
     CertificateKey {
         domain: String,
     },
-    /// The secrets of the backup target. Format 10.
+    /// The secrets of the backup target.
     BackupSecrets,
-    /// The secrets of all TSIG keys, for a name server. Format 11.
+    /// The secrets of all TSIG keys, for a name server.
     TsigSecrets,
-    /// The endpoints of all alert receivers. Format 12.
+    /// The endpoints of all alert receivers.
     AlertEndpoints,
-    /// Commits the outcome of a delivery, or an alert that was raised without a quorum. Format 12.
+    /// Commits the outcome of a delivery, or an alert that was raised without a quorum.
     RecordAlert(AlertCommand),
-    /// Adds an entry to `ctl events`. Format 18.
+    /// Adds an entry to `ctl events`.
     RecordEvent {
         kind: String,
         message: String,
         node: String,
         app: String,
     },
-    /// Commits a step of a physical restore. Format 14.
+    /// Commits a step of a physical restore.
     StageRestore {
         database: String,
         command: rung_control_plane::state::staging::StagingCommand,
     },
-    /// Commits a step of an import. Format 21.
+    /// Commits a step of an import.
     SetImport {
         database: String,
         record: Box<rung_control_plane::state::import::ImportRecord>,
@@ -313,9 +313,9 @@ pub enum LeaderRequest {
         database: String,
         roles: String,
     },
-    /// Starts a restore. Format 10.
+    /// Starts a restore.
     Restore(Box<RestoreRequest>),
-    /// Permission to start a job of a restore, by its key. Format 10.
+    /// Permission to start a job of a restore, by its key.
     RestoreSource {
         operation: OperationId,
         key: String,

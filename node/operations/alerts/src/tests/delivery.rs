@@ -110,14 +110,12 @@ async fn each_service_gets_the_fields_that_it_requires() {
 }
 
 #[test]
-fn a_heartbeat_monitor_needs_format_16_and_gets_no_alerts() {
+fn a_heartbeat_monitor_gets_no_alerts() {
     let mut world = World::new();
     let endpoint = AlertEndpoint::Heartbeat { url: "https://monitor.test/".into() };
     let change = AlertChange::AddReceiver { name: "chat".into(), endpoint, replace: true };
     world.set(3, NodeState::Down);
     world.run(30);
-    assert!(world.change(change.clone()).is_err());
-    world.machine.state.format = 16;
     world.change(change).unwrap();
     world.set(2, NodeState::Down);
     world.run(60);

@@ -1,7 +1,7 @@
 //! The conditions of the rules, with their default settings.
 
 use rung_api::soft::{InstanceState, InstanceStatus, LimitStatus, QueueStatus};
-use rung_api::{AlertRule, BackupProgress, FinishedRun, IssuedCertificate};
+use rung_api::{BackupProgress, FinishedRun, IssuedCertificate};
 use rung_control_plane::state::{
     BackupRecord, CertificateRecord, CronRecord, DatabaseRecord, ReleaseRecord, StoreKind,
 };
@@ -160,11 +160,9 @@ fn a_queue_fires_when_an_old_backlog_grows() {
 }
 
 #[test]
-fn a_cut_link_is_named_once_every_node_knows_the_rule() {
+fn a_cut_link_is_named() {
     let mut world = World::new();
     world.soft(2).unreachable.push(rung_proto::NodeId(1));
-    assert_eq!(world.after(60), "");
-    world.machine.state.format = 15;
     assert_eq!(world.after(40), "the link between n1 in east and n2 in east is down");
     world.soft(2).unreachable.clear();
     assert_eq!(world.after(20), "");
@@ -173,7 +171,6 @@ fn a_cut_link_is_named_once_every_node_knows_the_rule() {
 #[test]
 fn a_lost_tolerance_fires_only_if_it_lasts() {
     let mut world = World::new();
-    world.machine.state.format = 15;
     world.machine.state.roles.entry(rung_proto::Role::Control).or_default().want = 3;
     let voter = world.view.voters.pop_last().unwrap();
     assert_eq!(world.after(290), "");
@@ -185,7 +182,7 @@ fn a_lost_tolerance_fires_only_if_it_lasts() {
 }
 
 #[test]
-fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
+fn a_reached_limit_is_named() {
     let mut world = World::new();
     let (name, option) = ("lb-connections".to_owned(), "--max-connections".to_owned());
     world.soft(2).limits.push(LimitStatus {
@@ -195,13 +192,6 @@ fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
         is_reached: true,
         finding: None,
     });
-    assert_eq!(world.after(60), "");
-    let (rule, enabled) = (AlertRule::LimitReached, Some(false));
-    let disable =
-        AlertChange::SetRule { rule, reset: false, enabled, threshold: None, for_ms: None };
-    assert!(world.change(disable).is_err());
-
-    world.machine.state.format = 14;
     let summary = "n2 has reached its limit on lb-connections (100); raise --max-connections";
     assert_eq!(world.after(40), summary);
     world.soft(2).limits.clear();
@@ -212,8 +202,6 @@ fn a_reached_limit_is_named_once_every_node_knows_the_rule() {
 fn a_crash_loop_fires_without_the_output_that_doctor_shows() {
     let mut world = World::without_public_roles();
     (world.shop().current, world.shop().web) = (Some(1), 1);
-    assert_eq!(world.after(120), "", "the rule needs format 16");
-    world.machine.state.format = 16;
     assert_eq!(world.after(60), "");
     assert_eq!(crate::outages(world.state(), &world.view), []);
 
@@ -242,7 +230,6 @@ fn a_crash_loop_fires_without_the_output_that_doctor_shows() {
 #[test]
 fn a_broken_role_fires_until_it_runs_again() {
     let mut world = World::without_public_roles();
-    world.machine.state.format = 16;
     world.soft(2).broken_roles = vec![(rung_proto::Role::Cache, "it panicked".to_owned())];
     assert_eq!(world.after(35), "cache is failing on n2: it panicked");
     world.soft(2).broken_roles.clear();

@@ -67,10 +67,3 @@ fn a_threshold_must_have_the_unit_of_its_rule() {
     assert_eq!(set(AlertRule::ErrorRate, false, Some(Threshold::Percent(10))), Some(1));
     assert_eq!(set(AlertRule::ErrorRate, true, None), Some(0));
 }
-
-#[test]
-fn a_cluster_with_older_nodes_refuses_changes() {
-    let mut world = World::new();
-    world.machine.state.format = AlertSettings::FORMAT - 1;
-    assert!(world.change(AlertChange::RemoveReceiver { name: "chat".into() }).is_err());
-}

@@ -45,7 +45,7 @@ enum Request {
     Backup {
         database: String,
     },
-    /// One shard of an embedded database, for the node that assembles a backup. Since format 15.
+    /// One shard of an embedded database, for the node that assembles a backup.
     Shard {
         group: GroupId,
     },
@@ -53,7 +53,6 @@ enum Request {
     Restore {
         database: String,
         bytes: u64,
-        /// Since format 21.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keep_roles: bool,
     },

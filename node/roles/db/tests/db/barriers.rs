@@ -28,17 +28,16 @@ async fn a_query_uses_a_stream_if_it_can_and_otherwise_a_call() {
     let [replica, primary] =
         [1, 2].map(|id| start_mesh(&ca, NodeId(id), "dc", call.clone(), stream.clone()));
     replica.set_peer(NodeId(2), primary.local_addr());
-    let query = async |is_enabled: bool, body: &'static str| {
-        let network = MeshNetwork::new(replica.clone(), 1).with_query_streams(move || is_enabled);
+    let query = async |body: &'static str| {
+        let network = MeshNetwork::new(replica.clone(), 1);
         network.query(NodeId(2), body.into(), DEADLINE).await.unwrap()
     };
     run_data_thread(0, async {
-        assert_eq!(query(true, "respond").await, "call", "no query waits for a handshake");
-        let connected = async { while query(true, "respond").await != "stream" {} };
+        assert_eq!(query("respond").await, "call", "no query waits for a handshake");
+        let connected = async { while query("respond").await != "stream" {} };
         tokio::time::timeout(DEADLINE, connected).await.unwrap();
-        assert_eq!(query(false, "respond").await, "call");
         for failure in ["abort", "stall", "refuse"] {
-            assert_eq!(query(true, failure).await, "call", "{failure}");
+            assert_eq!(query(failure).await, "call", "{failure}");
         }
     })
     .await;

@@ -2,7 +2,7 @@
 //!
 //! Every release parses stored text with hickory, so that text keeps its meaning in a cluster of
 //! mixed versions. Data that hickory's syntax cannot express is stored in the generic form of
-//! RFC 3597, which the control plane accepts from format 11 on.
+//! RFC 3597.
 
 use hickory_proto::rr::rdata::SVCB;
 use hickory_proto::rr::rdata::svcb::SvcParamValue;

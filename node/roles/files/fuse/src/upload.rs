@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::Errno;
-use futures_util::StreamExt;
 use rung_bucket::{BucketError, FileId, FileWrite, Opened};
 
 use crate::changes::Kind;
 use crate::inodes::{Open, Place};
+use crate::metadata::Metadata;
 use crate::volume::{Result, Volume, errno};
 
 const APPEND_DELAY: Duration = Duration::from_secs(4);

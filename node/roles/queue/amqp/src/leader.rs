@@ -21,7 +21,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 const LAST_WORDS: Duration = Duration::from_millis(50);
 /// A broker hears that its client has gone within that time, or finds out.
 const GOODBYE: Duration = Duration::from_millis(200);
-/// How long the response to that is awaited. Brokers before format 8 send none.
+/// How long the response to that is awaited.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;

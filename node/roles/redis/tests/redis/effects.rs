@@ -42,7 +42,7 @@ async fn effects_and_incremental_snapshots_reproduce_the_state_of_the_primary() 
     let (primary, mut client) = lead(follower()).await;
     // `loading` starts from nothing, and gets one key of a snapshot after each record.
     let (mut following, mut loading, mut loads) = (follower(), follower(), 0);
-    for round in 0..rung_test_support::size(2000, 50_000) {
+    for _ in 0..rung_test_support::size(2000, 50_000) {
         let commands = commands::random(&mut random, 5);
         client.pipeline(&commands).await;
         primary.access(State::tend);

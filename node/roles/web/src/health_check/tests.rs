@@ -157,11 +157,6 @@ async fn silence_is_not_awaited_if_it_is_expected_or_the_app_is_down() {
 }
 
 #[tokio::test]
-async fn the_port_check_needs_format_21() {
-    assert_eq!(with_server("health = 'tcp'", |_| OK, async |_, it| it.format()).await, 21);
-}
-
-#[tokio::test]
 async fn a_health_path_may_require_or_refuse_the_headers_of_a_proxy() {
     let (mut check, keys) = (HealthCheck::new(Rules::Strict), "health = '/up'");
     let names =

@@ -57,8 +57,7 @@ fn contents(connection: &Connection) -> Vec<Value> {
 /// Returns the file's size as a multiple of that after a `VACUUM`.
 fn compact_under_writes(seed: u64, rows: u32, max_bytes: u32) -> f64 {
     let mut random = StdRng::seed_from_u64(seed);
-    let checksums = std::sync::Arc::new(true.into());
-    let mut group = Group::new(2, Options { checksums, ..Options::default() });
+    let mut group = Group::new(2, Options { checksums: true, ..Options::default() });
     let (mut primary, oracle) = (group.promote(0, 1), Connection::open_in_memory().unwrap());
     let late = String::from_iter((0..12).map(create));
     let setup = [SCHEMA, &insert(0, rows, max_bytes), &late, &delete("abs(id % 1009) % 5 > 1")];

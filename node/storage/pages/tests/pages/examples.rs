@@ -362,8 +362,7 @@ fn a_flipped_bit_is_neither_read_nor_copied() {
     for (file, is_reopened) in
         [("pages-1.db-wal", false), ("pages-1.db", false), ("pages-1.db", true)]
     {
-        let checksums = std::sync::Arc::new(true.into());
-        let mut group = Group::new(1, Options { checksums, ..Options::default() });
+        let mut group = Group::new(1, Options { checksums: true, ..Options::default() });
         let primary = group.promote(0, 1);
         group.run(&primary, TABLE);
         group.run(&primary, "INSERT INTO t(v) VALUES ('needle')");

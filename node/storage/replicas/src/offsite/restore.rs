@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use rung_backup::{RestoredPoint, StoreRestore};
-use rung_control_plane::state::StoreKind;
 use rung_pages::archive::{Moment, Replay, Target};
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
@@ -212,7 +211,7 @@ fn remove(path: &Path) -> Result<(), Failure> {
 }
 
 /// Restores stores that consist of their shards alone.
-pub struct ShardRestore(pub Storage, pub StoreKind);
+pub struct ShardRestore(pub Storage);
 
 impl StoreRestore for ShardRestore {
     fn ranges(

@@ -42,7 +42,7 @@ pub(super) fn discover(
     };
     let is_declared =
         app.configured_queues(worker).is_some() || backlogs::declared(app, worker).is_some();
-    if state.format < 8 || is_declared || is_rolling_out(app, state) {
+    if is_declared || is_rolling_out(app, state) {
         return Discovery::Idle;
     }
     let version = (release, app.env_version);

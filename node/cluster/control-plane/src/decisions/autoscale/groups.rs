@@ -19,7 +19,7 @@ use crate::queries::roles::candidates;
 use crate::queries::view::View;
 use crate::state::command::{Command, PlacementCommand};
 use crate::state::words::count;
-use crate::state::{AppRecord, Scale, Scheduling, State};
+use crate::state::{AppRecord, Scale, State};
 
 /// Who took longer to start did not start all the time.
 const LONGEST_START_MS: u64 = 600_000;
@@ -90,9 +90,7 @@ impl Autoscaler {
             };
             let mut changes = Vec::new();
             let is_scaling = decision.wanted != seen.wanted;
-            if state.format >= Scheduling::FORMAT
-                && let Some(traffic) =
-                    memory.requests.traffic.revise(&app.traffic, is_scaling, now_ms)
+            if let Some(traffic) = memory.requests.traffic.revise(&app.traffic, is_scaling, now_ms)
             {
                 let app = app.name.clone();
                 changes.push(Command::Placement(PlacementCommand::SetTraffic { app, traffic }));

@@ -94,8 +94,7 @@ fn edge_names(state: &State) -> impl Iterator<Item = String> + '_ {
     };
     let domains = state.apps.values().filter_map(|app| app.manifest()).map(|it| &it.domain);
     domains
-        // Edges of older versions have no TLS.
-        .filter(move |_| is_served && state.format >= 11)
+        .filter(move |_| is_served)
         .filter(move |domain| !domain.is_empty() && !domain.starts_with('*') && !is_taken(domain))
         .map(|domain| format!("{EDGE_LABEL}.{domain}"))
 }

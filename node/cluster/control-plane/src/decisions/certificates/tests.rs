@@ -197,7 +197,6 @@ fn companions_share_the_order_and_are_dropped_only_after_three_failures() {
     for role in [Role::Dns, Role::Cdn] {
         machine.state.roles.entry(role).or_default().owners.insert(node, Default::default());
     }
-    machine.state.format = 11;
     assert_eq!(order(&machine, 1).optional, ["www.photos.test", "cdn.photos.test"]);
 
     put(&mut machine, &["photos.test", "www.photos.test"], false);

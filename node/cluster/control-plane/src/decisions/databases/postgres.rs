@@ -6,7 +6,7 @@ use rung_api::soft::CopyKind;
 use rung_proto::{NodeId, Role};
 
 use super::{Founders, MemberStep};
-use crate::queries::databases::postgres::{able, best_major, can_run, versions};
+use crate::queries::databases::postgres::{able, can_run, versions};
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::database_upgrades::{UpgradeCommand, command};
@@ -35,17 +35,12 @@ pub(super) fn founding(
     let nodes = able(state, view).into_iter().map(|node| node.id);
     let nodes = nodes.filter(|node| major.is_none_or(|it| versions(*node, view).contains(&it)));
     let nodes = nodes.filter(|node| shard.citus_major.is_none() || can_run(*node, shard, view));
-    if state.has_pool(Role::Db) {
-        let nodes: Vec<NodeId> = nodes.filter(|node| shard.placement.keeps(*node)).collect();
-        // A major version upgrade leaves the primary on its node.
-        let present = active.and_then(|it| view.primary(it.group)).map(|(node, _)| node);
-        let present = present.filter(|node| nodes.contains(node));
-        let node = present.or_else(|| founders.choose(Role::Db, nodes.into_iter()))?;
-        return Some(DatabaseCommand::Found { shard: number, node });
-    }
-    let replicas = |node: &NodeId| best_major(*node, state, view).map(|(count, _)| count);
-    let first = nodes.min_by_key(|node| std::cmp::Reverse(replicas(node)))?;
-    Some(DatabaseCommand::Found { shard: number, node: first })
+    let nodes: Vec<NodeId> = nodes.filter(|node| shard.placement.keeps(*node)).collect();
+    // A major version upgrade leaves the primary on its node.
+    let present = active.and_then(|it| view.primary(it.group)).map(|(node, _)| node);
+    let present = present.filter(|node| nodes.contains(node));
+    let node = present.or_else(|| founders.choose(Role::Db, nodes.into_iter()))?;
+    Some(DatabaseCommand::Found { shard: number, node })
 }
 
 /// A group as its leader sees it.

@@ -12,7 +12,7 @@ use super::{choose, pool};
 use crate::queries::view::View;
 use crate::state::command::{Command, PlacementCommand};
 use crate::state::rules::rules;
-use crate::state::{NodeRecord, Pin, Scheduling, State};
+use crate::state::{NodeRecord, Pin, State};
 
 /// The recorded homes, except those from which an operator has removed the role.
 pub(super) fn valid(role: Role, state: &State) -> impl Iterator<Item = &NodeRecord> {
@@ -29,7 +29,7 @@ pub(crate) fn change(
     view: &View,
 ) -> Option<Command> {
     let recorded = &state.roles.get(&role)?.homes;
-    if !rules(role).faces_clients || state.format < Scheduling::FORMAT || recorded == owners {
+    if !rules(role).faces_clients || recorded == owners {
         return None;
     }
     // An operation on the role passes through intermediate assignments, and may be rolled back.

@@ -4,7 +4,7 @@
 //! warns about a worse one. It also stores the result, so that a silent app is not awaited again
 //! and an app that stops its old instances first has something to be compared with.
 
-use rung_api::page::{FORMAT, PageReport, PageResult};
+use rung_api::page::{PageReport, PageResult};
 
 use crate::decisions::instances::is_on_target;
 use crate::decisions::scheduler::processes::Layout;
@@ -65,7 +65,7 @@ fn report(
 
 /// Stores each app's newest result. An app is silent only if none of its instances has responded.
 pub(crate) fn changes(layout: &Layout, state: &State, view: &View) -> Vec<Command> {
-    let groups = layout.groups.iter().filter(|it| it.process.is_none() && state.format >= FORMAT);
+    let groups = layout.groups.iter().filter(|it| it.process.is_none());
     Vec::from_iter(groups.filter_map(|group| {
         let (app, instances) = (group.app, group.instances.iter());
         let results =

@@ -9,7 +9,6 @@
 //! operation tolerates their crashes.
 
 use rung_api::StepState;
-use rung_api::probation::FORMAT;
 use rung_api::soft::{InstanceState, InstanceStatus, QueueStatus};
 use rung_bundle::{Manifest, Worker};
 use rung_proto::{Code, Failure};
@@ -42,7 +41,7 @@ pub(crate) fn add_steps(
             && !is_stopped(app, name, worker)
     };
     let workers = Vec::from_iter(manifest.workers.iter().filter(is_tried).map(|it| it.0.clone()));
-    if state.format < FORMAT || manifest.project.is_some() || workers.is_empty() {
+    if manifest.project.is_some() || workers.is_empty() {
         return;
     }
     let is_deploy = app.is_none_or(|app| app.current != Some(release));

@@ -4,7 +4,6 @@ mod variables;
 
 use rung_api::soft::{InstanceState, InstanceStatus, VolumeStatus};
 use rung_api::{Change, OperationState};
-use rung_bundle::manifest::project::Declared;
 use rung_proto::{Code, Failure, NodeId};
 
 use self::model::{App, Source};
@@ -27,12 +26,11 @@ struct World {
 }
 
 impl World {
-    fn new(app: &App, format: u32) -> Self {
+    fn new(app: &App) -> Self {
         let mut machine = cluster(&["a", "a", "b"]);
-        machine.state.format = format;
+        machine.state.format = rung_proto::format::OLDEST_LIVE;
         let mut world = Self { view: view(&machine.state), machine, executions: Executions::new() };
         assert_eq!(world.deploy(app).state, OperationState::Done);
-        world.machine.state.format = Declared::FORMAT;
         world
     }
 
@@ -107,7 +105,7 @@ fn a_failed_deploy_keeps_only_the_images_that_have_opened_a_volume() {
         ([11, BROKEN], "s2", [1, BROKEN]),
     ] {
         let mut app = App::new();
-        let mut world = World::new(&app, 20);
+        let mut world = World::new(&app);
         [app.services[0].image, app.services[1].image] = images;
         app.services[1].name = name.to_owned();
         let failed = world.deploy(&app);
@@ -127,7 +125,7 @@ fn a_failed_deploy_keeps_only_the_images_that_have_opened_a_volume() {
 #[test]
 fn an_image_that_has_not_started_is_rolled_back() {
     let mut app = App::new();
-    let mut world = World::new(&app, 20);
+    let mut world = World::new(&app);
     app.services[1].image = 12;
     app.add_service(BROKEN);
     assert_eq!(world.deploy(&app).state, OperationState::RolledBack);
@@ -138,7 +136,7 @@ fn an_image_that_has_not_started_is_rolled_back() {
 fn a_project_outlives_the_volume_of_a_side_service() {
     for keeps_mount in [true, false] {
         let mut app = App::new();
-        let mut world = World::new(&app, 20);
+        let mut world = World::new(&app);
         let discard = Change::RemoveVolume { app: "shop".into(), accept_data_loss: true };
         assert_eq!(world.change(&discard).unwrap_err().code, Code::Precondition);
         kill(&mut world.view, world.machine.state.volumes["shop"].node().unwrap().0);
@@ -160,17 +158,15 @@ fn a_project_outlives_the_volume_of_a_side_service() {
 
 #[test]
 fn a_variable_is_not_replaced_by_its_default() {
-    for format in [19, 20] {
-        let mut world = World::new(&App { key: Some("live"), ..App::new() }, format);
-        assert!(world.plan(&App::new(), false).unwrap_err().why.contains("KEY"));
-        world.plan(&App::new(), true).unwrap();
-        world.plan(&App { key: Some("rotated"), ..App::new() }, false).unwrap();
-    }
+    let mut world = World::new(&App { key: Some("live"), ..App::new() });
+    assert!(world.plan(&App::new(), false).unwrap_err().why.contains("KEY"));
+    world.plan(&App::new(), true).unwrap();
+    world.plan(&App { key: Some("rotated"), ..App::new() }, false).unwrap();
 }
 
 #[test]
 fn a_restore_pauses_only_what_the_site_does_not_depend_on() {
-    let mut app = World::new(&App::new(), 20).app().clone();
+    let mut app = World::new(&App::new()).app().clone();
     app.paused = true;
     assert_eq!([app.want(None), app.want(Some("s2"))], [1, 1]);
     let project = app.releases.get_mut(&1).unwrap().manifest.project.as_mut().unwrap();

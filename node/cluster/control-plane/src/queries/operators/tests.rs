@@ -225,7 +225,6 @@ fn a_node_without_the_sandbox_causes_a_warning_unless_a_token_requires_it() {
     view.soft.get_mut(&NodeId(2)).unwrap().sandbox_error = Some("no BPF".to_owned());
     let text = "name = 'shop'\nsandbox = true\n[worker.a]\ncommand = 'a'";
     let manifest = rung_bundle::manifest::parse_manifest(text).unwrap();
-    assert_eq!(manifest.format(), 17);
     let (warning, _) =
         crate::queries::sandbox::check(&manifest, &machine.state, &view).unwrap().unwrap();
     assert_eq!(warning, "warning: the sandbox is not enforced on n2: no BPF");
@@ -235,7 +234,6 @@ fn a_node_without_the_sandbox_causes_a_warning_unless_a_token_requires_it() {
     let refusal = plan(&change, Prepared::default(), &machine.state, &view).unwrap_err();
     assert_eq!(refusal.code, Code::Precondition);
     let new = plan(&change, Prepared::default(), &machine.state, &capable).unwrap().unwrap();
-    assert_eq!(new.format(), 17);
     machine.done(Command::StartOperation(Box::new(new)));
     assert!(crate::queries::sandbox::check(&manifest, &machine.state, &capable).unwrap().is_none());
     let refusal = crate::queries::sandbox::check(&manifest, &machine.state, &view).unwrap_err();

@@ -442,7 +442,7 @@ fn role_on(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
         _ if !view.serves(node, role) => {
             Progress::Waiting(format!("the {role} role is not listening yet"))
         }
-        _ if state.has_pool(role) => scheduler::replicas_on(role, node, state, view),
+        _ if rules(role).holds_copies => scheduler::replicas_on(role, node, state, view),
         _ => Progress::Reached,
     }
 }
@@ -468,7 +468,7 @@ fn role_off(role: Role, node: NodeId, state: &State, view: &View) -> Progress {
 
 fn role_count(role: Role, state: &State, view: &View) -> Progress {
     let mut want = state.role(role).want as usize;
-    if state.has_pool(role) {
+    if rules(role).holds_copies {
         // A pool may have lost nodes since it was sized.
         let size = placement::role_owners(role, state, view).len();
         want = size.max(state.max_replica_count(role));

@@ -3,7 +3,6 @@
 use rung_api::{Alert, AlertMatcher, AlertRule, Delivered, ReceiverKind, RuleSettings, Silence};
 use serde::{Deserialize, Serialize};
 
-use crate::state::AlertSettings;
 use crate::state::sealed::Sealed;
 
 /// Each is idempotent, so the leader may repeat one whose outcome is unknown.
@@ -47,18 +46,4 @@ pub enum AlertCommand {
         version: u64,
         error: Option<String>,
     },
-}
-
-impl AlertCommand {
-    /// The oldest cluster format in which every node can decode the command.
-    pub(crate) fn format(&self) -> u32 {
-        let rule = match self {
-            Self::PutReceiver { kind, .. } => return kind.format(),
-            Self::SetRule { rule, .. } => Some(*rule),
-            Self::Silence(Silence { matcher, .. }) | Self::Unsilence(matcher) => matcher.rule,
-            Self::Fire(alert) => Some(alert.rule),
-            _ => None,
-        };
-        rule.map_or(AlertSettings::FORMAT, AlertRule::format)
-    }
 }

@@ -1,20 +1,17 @@
 use std::collections::BTreeMap;
 
 use rung_api::Change;
-use rung_bundle::Instances;
 use rung_proto::NodeId;
 use rung_proto::format::FORMAT;
 
 use super::*;
 use crate::apply::Machine;
 use crate::decisions::formats::waited_for;
-use crate::plans::{Prepared, Verifiers, plan};
+use crate::plans::{Prepared, plan};
 use crate::queries::view::View;
 use crate::reconcile::{Action, reconcile};
-use crate::samples::{
-    Applies, cluster, create_cluster_in, kill, node, release, view, with_workers,
-};
-use crate::state::{ReleaseRecord, State, StoreKind};
+use crate::samples::{Applies, cluster, create_cluster_in, kill, node, release, view};
+use crate::state::{ReleaseRecord, State};
 
 /// A cluster of three that an older version made.
 fn old() -> Machine {
@@ -80,76 +77,26 @@ fn a_node_that_is_too_old_is_refused() {
 #[test]
 fn what_an_older_node_would_not_understand_waits_for_it() {
     let mut machine = old();
+    machine.done(Command::SetFormat { format: FORMAT - 1 });
     let mut seen = view(&machine.state);
-    seen.soft.get_mut(&NodeId(2)).unwrap().format = 1;
-    let plain = release("photos", 1, 1);
-    let workers = with_workers(plain.clone(), Instances::fixed(1));
-    let verifiers = Verifiers::from([(Role::Queue, "v".to_owned())]);
-    let deploy = |release: &ReleaseRecord, machine: &Machine, seen: &View| {
-        let (release, verifiers) = (Some(release.clone()), verifiers.clone());
-        let change = Change::Deploy { bundle: release.as_ref().unwrap().digest };
-        plan(&change, Prepared { release, verifiers, ..Prepared::default() }, &machine.state, seen)
+    seen.soft.get_mut(&NodeId(2)).unwrap().format = FORMAT - 1;
+    let deploy = |release: &ReleaseRecord, machine: &Machine| {
+        let change = Change::Deploy { bundle: release.digest };
+        let prepared = Prepared { release: Some(release.clone()), ..Prepared::default() };
+        plan(&change, prepared, &machine.state, &seen)
     };
-    let add = Change::AddRole { node: "n1".to_owned(), role: Role::Queue };
-    let add = |machine: &Machine| plan(&add, Prepared::default(), &machine.state, &seen);
-    assert!(deploy(&plain, &machine, &seen).is_ok());
-    let mut patient = plain.clone();
-    patient.manifest.web.idle_timeout_ms = Some(1000);
-    let mut large = plain.clone();
-    large.manifest.web.buffer_bytes = Some(1 << 30);
-    let mut slow = plain.clone();
-    slow.manifest.web.start_timeout_ms = Some(600_000);
-    let deploys = [workers.clone(), patient, large, slow];
-    let deploys = deploys.map(|release| deploy(&release, &machine, &seen).unwrap_err());
-    for refused in deploys.into_iter().chain([add(&machine).unwrap_err()]) {
-        assert_eq!(refused.code, Code::Precondition);
-        assert!(refused.why.contains("n2 runs 0.1.0"), "{refused}");
-    }
-    // Whoever proposes it all the same changes nothing.
-    let assign = || Command::AssignRole { role: Role::Worker, node: NodeId(1) };
-    let mut upgraded = old();
-    upgraded.done(Command::SetFormat { format: 2 });
-    let new = deploy(&workers, &upgraded, &seen).unwrap().unwrap();
-    for command in [assign(), Command::All(vec![assign()]), Command::StartOperation(new.into())] {
-        assert_eq!(command.format(), 2);
-        assert_eq!(machine.run(command).unwrap_err().code, Code::Precondition);
-    }
-    machine.done(Command::SetFormat { format: 2 });
-    assert!(deploy(&workers, &machine, &seen).unwrap().is_some());
-    assert!(add(&machine).unwrap().is_some());
-}
+    let mut new = release("photos", 1, 1);
+    assert!(deploy(&new, &machine).is_ok());
+    new.manifest.persist_files = Some(false);
+    let refused = deploy(&new, &machine).unwrap_err();
+    assert_eq!(refused.code, Code::Precondition);
+    assert!(refused.why.contains("n2 runs 0.1.0"), "{refused}");
 
-/// Nothing that came later is in what an older node reads while it takes part.
-#[test]
-fn records_of_the_first_format_have_no_new_words() {
-    let mut machine = old();
-    machine.done(crate::samples::put_release("photos", 1, 2));
-    machine.done(Command::SetCurrent { app: "photos".to_owned(), release: 1 });
-    let (app, process) = ("photos".to_owned(), None);
-    machine.done(Command::PlaceInstance {
-        app,
-        release: 1,
-        env_version: 0,
-        node: NodeId(1),
-        process,
-    });
-    let change = DatabaseCommand::Create { verifier: "v".to_owned(), kind: StoreKind::Database };
-    machine.done(Command::Database { database: "photos".to_owned(), change });
-    let json = serde_json::to_string(&machine.state).unwrap();
-    for word in [
-        "queue",
-        "worker",
-        "web_scale",
-        "process",
-        "kind\":\"database\"",
-        "purges",
-        "domains",
-        "cdn",
-        "certificates",
-        "authority",
-        "proofs",
-    ] {
-        assert!(!json.contains(word), "{word} is in {json}");
+    let mut upgraded = machine.clone();
+    upgraded.done(Command::SetFormat { format: FORMAT });
+    let start = Command::StartOperation(deploy(&new, &upgraded).unwrap().unwrap().into());
+    for command in [Command::All(vec![start.clone()]), start] {
+        assert_eq!(machine.run(command).unwrap_err().code, Code::Precondition);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rung_api::soft::NodeSoftState;
-use rung_api::soft::patch::{self, Encoded};
+use rung_api::soft::patch::Encoded;
 use rung_proto::{Incarnation, NodeId, encoding};
 use rung_runtime::{Actor, ChildSpec, Context, Reply, TaskResult, Timer};
 use rung_transport::{CallError, Lane};
@@ -26,7 +26,7 @@ const BATCH_INTERVAL_PER_PEER: Duration = Duration::from_millis(250);
 const MAX_BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) enum Message {
-    /// Membership or the cluster's format has changed.
+    /// Membership has changed.
     ClusterChanged,
     /// A batched change waits for its version.
     Measured,

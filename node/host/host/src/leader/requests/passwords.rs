@@ -46,19 +46,10 @@ impl LeaderRequests {
     }
 
     fn new_verifier(&self, state: &State, role: Role, owner: &str) -> Result<String, Failure> {
-        self.successor(
-            state,
-            &credential_name(role, owner),
-            passwords::verifier(state, role, owner),
-        )
+        self.successor(&credential_name(role, owner), passwords::verifier(state, role, owner))
     }
 
-    fn successor(
-        &self,
-        state: &State,
-        credential: &str,
-        old: Option<&str>,
-    ) -> Result<String, Failure> {
+    fn successor(&self, credential: &str, old: Option<&str>) -> Result<String, Failure> {
         let id: u64 = rand::random();
         let password = access::password(&self.key()?, &format!("{credential}#{id:016x}"));
         let verifier = match old.map(str::parse::<ScramVerifier>) {
@@ -72,7 +63,7 @@ impl LeaderRequests {
     fn new_login(&self, database: &str, name: &str, access: RoleAccess) -> Result<Logins, Failure> {
         let (state, credential) = (self.control.state(), passwords::login_name(database, name, ""));
         let old = state.login(database, name);
-        let verifier = self.successor(&state, &credential, old.map(|it| &*it.verifier))?;
+        let verifier = self.successor(&credential, old.map(|it| &*it.verifier))?;
         let access = old.map_or(access, |it| it.access);
         Ok([(name.to_owned(), LoginRecord { verifier, access })].into())
     }

@@ -190,13 +190,10 @@ impl CallForm {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum LevelForm {
     Any,
-    Bounded {
-        milliseconds: u64,
-    },
+    Bounded { milliseconds: u64 },
     Session,
     Linearizable,
     Primary,
-    /// Since cluster format 19.
     Current,
 }
 

@@ -170,7 +170,7 @@ impl ShardKeeper {
         // This needs all shards. After the move, it would delay the report of the moved slots.
         let is_due =
             misplaced == 0 || self.reserved.is_none_or(|at| at.elapsed() >= RESERVE_INTERVAL);
-        if is_coordinated && is_due {
+        if is_due {
             self.reserved = Some(Instant::now());
             // Without a range, inserts are slower but still correct.
             if let Err(error) = self.reserve_ranges(wanted).await {

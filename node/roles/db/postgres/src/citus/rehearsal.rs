@@ -72,7 +72,7 @@ impl Rehearsal<'_> {
             app.defer_reference(&before.tables[name]).await?;
         }
         if let Some(request) = request {
-            app.distribute(request, true).await?;
+            app.distribute(request).await?;
         } else {
             app.check_schemas().await?;
             while !app.distribute_schemas().await? {}

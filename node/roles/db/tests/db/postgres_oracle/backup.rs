@@ -36,7 +36,7 @@ impl Backup {
     pub fn restore(self, database: &Sharded) {
         let (last_shard, cancel) = (self.files.len() as u16 - 1, Cancel::new());
         let file = Connection::open(&self.files[0]).unwrap();
-        let restored = database.shard(0).replace(PATIENCE, &cancel, move |shard| {
+        let restored = database.shard(0).alone(PATIENCE, &cancel, move |shard| {
             let version = shard.catalog().unwrap().version as i64 + 1;
             file.execute("UPDATE _rung_meta SET value = ?1 WHERE key = 'version'", [version])
                 .unwrap();
@@ -45,6 +45,13 @@ impl Backup {
                 backup.prepare_as_first_shard(shard, last_shard).unwrap();
             }
             copy(backup.connection(), shard.connection_mut());
+            // A restored store begins without the values that its sequences have in memory.
+            for sequence in shard.catalog().unwrap().sequences.values() {
+                shard
+                    .connection()
+                    .query_row("SELECT rung_restarted(?1)", [sequence.oid], |_| Ok(()))
+                    .unwrap();
+            }
         });
         database.cluster.runtime.block_on(restored).unwrap();
         if last_shard > 0 {

@@ -4,7 +4,6 @@ use hickory_proto::rr::{RData, RecordType};
 use hickory_proto::serialize::binary::BinEncodable;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use rung_api::DnsChange;
 
 use super::*;
 
@@ -48,14 +47,14 @@ fn records_of_earlier_releases_keep_their_data_and_import_without_a_change() {
 }
 
 #[test]
-fn data_that_older_nodes_would_misread_needs_format_11() {
+fn data_without_a_plain_form_is_stored_in_the_generic_one() {
     for (kind, data) in [("TXT", r#""\200\010""#), ("CNAME", "my_host.other.test.")] {
         let record = read_record(APEX, "a", kind, 60, data).unwrap();
         assert_eq!(readable(&record).data, data);
-        assert_eq!(DnsChange::Set(vec![record]).format(), 11);
+        assert!(record.is_generic());
     }
     let record = read_record(APEX, "a", "TXT", 60, &"é".repeat(200)).unwrap();
-    assert_eq!(DnsChange::Import(vec![record]).format(), 4);
+    assert!(!record.is_generic());
 }
 
 fn escaped(bytes: &[u8]) -> String {
@@ -96,7 +95,7 @@ proptest! {
         let mut records = Vec::new();
         for (number, (prefix, ttl, (kind, data))) in entries.iter().enumerate() {
             let record = read_record(APEX, &format!("{prefix}{number}"), kind, *ttl, data).unwrap();
-            if DnsChange::Set(vec![record.clone()]).format() < 11 {
+            if !record.is_generic() {
                 prop_assert_eq!(served_by_older_node(&record), served(&record));
             }
             records.push(record);

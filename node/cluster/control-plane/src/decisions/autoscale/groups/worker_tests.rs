@@ -238,16 +238,6 @@ fn a_worker_with_too_many_queues_to_store_keeps_running() {
 }
 
 #[test]
-fn nothing_is_discovered_before_every_node_is_upgraded() {
-    let mut shop = Shop::new(&[]);
-    shop.machine.state.format = 7;
-    assert_eq!(shop.run(5), 0);
-    shop.queue("resize").ready = 1;
-    assert_eq!(shop.run(1), 1);
-    assert!(!shop.machine.state.apps["shop"].workers["resize"].autoscaled);
-}
-
-#[test]
 fn jobs_that_are_held_until_later_keep_one_worker_and_add_none() {
     // Recognised by their header, by their queue, and not at all.
     for (name, scheduled) in [("jobs", 5), ("jobs.DQ", 0), ("jobs", 0)] {

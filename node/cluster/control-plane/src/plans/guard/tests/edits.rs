@@ -97,7 +97,7 @@ fn edit(app: &mut App, number: u8, random: &mut Random) {
 /// Returns the numbers of accepted and of refused deploys.
 fn check_history(mut random: Random) -> [u32; 2] {
     let (mut app, mut counts, mut paths) = (App::new(), [0; 2], BTreeMap::new());
-    let mut world = World::new(&app, random.pick(&[19, 20]));
+    let mut world = World::new(&app);
     paths.insert("uploads".to_owned(), "/volumes/k0".to_owned());
     // The first deploy changes nothing.
     for number in 3..120 {

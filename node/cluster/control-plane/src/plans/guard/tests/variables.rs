@@ -32,7 +32,7 @@ fn release(app: &App, words: &str, executions: &mut Executions) -> Manifest {
 
 /// The warnings, or the reason for the refusal.
 fn outcome(old: &str, (app, new): (&App, &str), guard: &DataGuard) -> Result<String, String> {
-    let World { mut machine, view, mut executions } = World::new(&App::new(), 20);
+    let World { mut machine, view, mut executions } = World::new(&App::new());
     let current = machine.state.apps.get_mut("shop").unwrap().releases.get_mut(&1).unwrap();
     current.manifest = release(&App::new(), old, &mut executions);
     let new = release(app, new, &mut executions);

@@ -71,17 +71,15 @@ fn copy(machine: &Machine, kind: CopyKind) -> CopyStatus {
     }
 }
 
-/// Three nodes of which the second has PostgreSQL and has made a database.
+/// Three nodes of which the second has PostgreSQL and has made a database. It has no placement
+/// yet, which the scheduler's tests cover.
 fn with_shop() -> (Machine, View) {
     let mut machine = cluster(&["east", "east", "east"]);
-    // The scheduler's tests cover the placement in later formats.
-    machine.state.format = 14;
     let mut view = view(&machine.state);
     view.soft.get_mut(&N2).unwrap().postgres = vec![15];
     let new = planned(&create("shop", Engine::Postgres), &machine, &view).unwrap().unwrap();
     run(new, &mut machine);
     let found = DatabaseCommand::Found { shard: 0, node: N2 };
-    assert_eq!(changes(&machine, &view), std::slice::from_ref(&found));
     machine.run(Command::Database { database: "shop".to_owned(), change: found }).unwrap();
     (machine, view)
 }
@@ -120,10 +118,13 @@ fn it_is_made_once_and_keeps_its_node() {
 
 #[test]
 fn a_founder_that_is_lost_before_it_has_made_it_is_replaced() {
-    let (machine, mut view) = with_shop();
+    let (mut machine, mut view) = with_shop();
     view.soft.get_mut(&NodeId(3)).unwrap().postgres = vec![16];
     kill(&mut view, N2.0);
     view.now_ms += 3_600_000;
+    for command in crate::decisions::scheduler::changes(&machine.state, &view) {
+        machine.done(command);
+    }
     let found = DatabaseCommand::Found { shard: 0, node: NodeId(3) };
     assert_eq!(changes(&machine, &view), [found]);
 }
@@ -315,7 +316,6 @@ fn a_locale_is_set_at_creation_and_never_changes() {
     let (mut machine, view) = with_replicas();
     let create = |name: &str, locale| Change::CreatePostgresDatabase { name: name.into(), locale };
     let new = planned(&create("chat", Locale::C), &machine, &view).unwrap().unwrap();
-    assert_eq!(new.format(), 8);
     run(new, &mut machine);
     assert_eq!(machine.state.databases["chat"].postgres.locale, Some(Locale::C));
     assert_eq!(planned(&create("chat", Locale::C), &machine, &view), Ok(None));
@@ -326,7 +326,7 @@ fn a_locale_is_set_at_creation_and_never_changes() {
 
 #[test]
 fn settings_are_validated_before_anything_changes() {
-    let (mut machine, mut view) = with_replicas();
+    let (machine, mut view) = with_replicas();
     let last_step = |change: &Change, machine: &Machine, view: &View| {
         let new = planned(change, machine, view).map_err(|failure| failure.what)?;
         Ok::<_, String>(new.unwrap().steps.pop().unwrap().name)
@@ -341,8 +341,6 @@ fn settings_are_validated_before_anything_changes() {
     kill(&mut view, 3);
     assert!(last_step(&restart, &machine, &view).unwrap_err().contains("majority"));
     assert!(last_step(&reload, &machine, &view).is_ok());
-    machine.state.format = 7;
-    assert!(last_step(&reload, &machine, &view).unwrap_err().contains("newer Rung"));
 }
 
 #[test]

@@ -94,8 +94,6 @@ impl World {
 #[test]
 fn a_refusal_names_the_nodes_and_the_package() {
     let mut world = World::new();
-    world.machine.state.format = 14;
-    assert!(world.plan(SPLIT).unwrap_err().to_string().contains("newer Rung"));
     world.view.soft.get_mut(&N2).unwrap().citus.clear();
     world.view.soft.get_mut(&NodeId(3)).unwrap().citus = citus("13.1-1");
     let refusal = format!("{:?}", world.plan(SPLIT).unwrap_err());
