@@ -400,7 +400,7 @@ pub struct DataGuard {
 
 impl DataGuard {
     /// For a request without one. Its client cannot send `--accept-data-loss`, and so is only warned.
-    pub fn of_older_client() -> Self {
+    pub fn unstated() -> Self {
         Self { accept_data_loss: true, ..Self::default() }
     }
 }

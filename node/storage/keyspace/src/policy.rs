@@ -78,10 +78,4 @@ impl Policy {
             Self::VolatileLru => "volatile-lru",
         }
     }
-
-    pub fn from_word(word: &str) -> Option<Self> {
-        let all =
-            [Self::Default, Self::Lru, Self::Lfu, Self::Fifo, Self::NoEviction, Self::VolatileLru];
-        all.into_iter().find(|it| it.word() == word)
-    }
 }

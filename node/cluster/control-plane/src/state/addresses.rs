@@ -20,10 +20,6 @@ impl PublicAddress {
     pub fn direct(address: IpAddr) -> Self {
         Self { advertised: address, local: address }
     }
-
-    pub fn is_translated(self) -> bool {
-        self.advertised != self.local
-    }
 }
 
 impl NodeRecord {

@@ -264,7 +264,7 @@ impl LeaderRequests {
         prepared.guard = match (&request.guard, &request.change) {
             (Some(guard), _) => (**guard).clone(),
             (None, Change::Deploy { .. } | Change::DeployWithEnv { .. }) => {
-                rung_api::DataGuard::of_older_client()
+                rung_api::DataGuard::unstated()
             }
             (None, _) => rung_api::DataGuard::default(),
         };

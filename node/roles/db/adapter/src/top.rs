@@ -24,7 +24,7 @@ const ASK: Duration = Duration::from_secs(3);
 /// Statements that are looked at for advice on keys.
 pub const MANY: usize = 300;
 
-/// How many statements another node asks for. Older versions do not say.
+/// How many statements another node asks for.
 pub fn wanted(body: &[u8]) -> usize {
     encoding::decode::<usize>(body).map_or(MOST, |wanted| wanted.min(MANY))
 }

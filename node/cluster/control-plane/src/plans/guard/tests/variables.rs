@@ -83,6 +83,6 @@ fn accepting_missing_secrets_does_not_accept_other_storage() {
     assert!(outcome("+KEY KEY=a", (&app, "-KEY"), &guard).unwrap().contains("KEY"));
     app.services[1].mounts.insert("/app/a", Source::Bind(0));
     assert!(outcome("+KEY KEY=a", (&app, "-KEY"), &guard).unwrap_err().contains("would find"));
-    guard = DataGuard::of_older_client();
+    guard = DataGuard::unstated();
     assert!(outcome("+KEY KEY=a", (&app, "-KEY"), &guard).unwrap().contains("would find"));
 }
