@@ -470,13 +470,12 @@ fn a_plan_states_its_result() {
 }
 
 #[test]
-fn public_variables_outdate_a_build_in_every_format_but_a_restart_does_not() {
+fn public_variables_outdate_a_build_but_a_restart_does_not() {
     let app = || "notes".to_owned();
     let set =
         Change::SetEnv { app: app(), set: BTreeMap::new(), unset: Vec::new(), no_rollback: false };
     let restart = Change::Restart { app: app() };
-    for (format, change, is_outdated) in [(17, &set, true), (18, &set, true), (18, &restart, false)]
-    {
+    for (change, is_outdated) in [(&set, true), (&restart, false)] {
         let (mut machine, view) = two();
         let mut put = put_release("notes", 2, 2);
         let Command::PutRelease { manifest, .. } = &mut put else { unreachable!() };
@@ -484,7 +483,6 @@ fn public_variables_outdate_a_build_in_every_format_but_a_restart_does_not() {
         manifest.build = rung_bundle::parse_manifest(source).unwrap().build;
         machine.done(put);
         machine.done(Command::SetCurrent { app: app(), release: 2 });
-        machine.state.format = format;
         let sealed = ClusterKey::from_bytes([1; 32]).seal("env/notes", b"x");
         let env = Some((sealed, vec!["VITE_TITLE".to_owned()]));
         let new = plan(change, Prepared { env, ..Prepared::default() }, &machine.state, &view);
@@ -493,6 +491,6 @@ fn public_variables_outdate_a_build_in_every_format_but_a_restart_does_not() {
         assert_eq!(operation.has_effect(Effect::OutdatesBuild), is_outdated);
         assert_eq!(operation.result.ends_with("the next `ctl deploy`"), is_outdated);
         let is_stored = operation.steps.iter().any(|step| step.effect.is_some());
-        assert_eq!(is_stored, is_outdated && format == 18);
+        assert_eq!(is_stored, is_outdated);
     }
 }

@@ -31,6 +31,8 @@ impl World {
         machine.state.format = rung_proto::format::OLDEST_LIVE;
         let mut world = Self { view: view(&machine.state), machine, executions: Executions::new() };
         assert_eq!(world.deploy(app).state, OperationState::Done);
+        // The model does not know the volumes that releases inherit in later formats.
+        world.machine.state.format = rung_proto::format::OLDEST_LIVE;
         world
     }
 

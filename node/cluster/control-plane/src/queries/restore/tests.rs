@@ -315,11 +315,9 @@ fn a_new_store_gets_the_replica_count_of_its_backup() {
 
 #[test]
 fn a_half_replaced_app_stays_stopped_until_an_operator_decides() {
-    let mut world = World { damaged: Some("queue/shop"), ..World::running() };
-    // This format replaces the stores one by one.
-    world.machine.state.format = 17;
-    world.view.soft.values_mut().for_each(|soft| soft.format = 17);
-    assert_eq!(world.restore(&in_place()).unwrap().state, OperationState::Failed);
+    let mut world = World::running();
+    // As an old release left it, which replaced the stores one by one.
+    world.machine.state.apps.get_mut("shop").unwrap().restoring = true;
     assert_eq!(world.processes(), [0, 0]);
     assert!(warnings(&world.machine.state)[0].contains("left shop stopped"));
     world.resume();

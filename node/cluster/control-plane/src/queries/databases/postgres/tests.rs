@@ -122,9 +122,8 @@ fn a_founder_that_is_lost_before_it_has_made_it_is_replaced() {
     view.soft.get_mut(&NodeId(3)).unwrap().postgres = vec![16];
     kill(&mut view, N2.0);
     view.now_ms += 3_600_000;
-    for command in crate::decisions::scheduler::changes(&machine.state, &view) {
-        machine.done(command);
-    }
+    let shard = machine.state.databases.get_mut("shop").unwrap().shards.get_mut(&0).unwrap();
+    shard.placement.replicas = [N2, NodeId(3)].into();
     let found = DatabaseCommand::Found { shard: 0, node: NodeId(3) };
     assert_eq!(changes(&machine, &view), [found]);
 }

@@ -57,17 +57,17 @@ fn a_node_that_fails_during_its_removal_stays_if_a_store_needs_it() {
 }
 
 #[test]
-fn consent_is_stored_as_text_before_format_18_and_needs_no_text_from_then_on() {
-    for format in [17, 18] {
+fn consent_is_stored_in_a_step_or_by_old_releases_in_the_summary() {
+    for is_old in [true, false] {
         let (mut machine, view) = with_dead(&[1, 2, 3]);
-        machine.state.format = format;
         start(1, Consent::default(), &mut machine, &view);
         settle(&mut machine, &view);
         let new = plan(&remove(2, ACCEPTED), Prepared::default(), &machine.state, &view);
         let mut new = new.unwrap().unwrap();
         assert_eq!(new.summary, "remove n2 from the cluster, accepting a loss of data");
-        assert_eq!(new.steps.iter().any(|step| step.effect.is_some()), format == 18);
-        if format == 18 {
+        if is_old {
+            new.steps.iter_mut().for_each(|step| step.effect = None);
+        } else {
             new.summary.clear();
         }
         machine.done(Command::StartOperation(Box::new(new)));
