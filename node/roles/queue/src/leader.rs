@@ -38,6 +38,10 @@ use timers::Timers;
 
 /// Sessions are waited for so long by a new leader.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// How long acknowledgements wait for another write, whose commit they then share.
+const ACK_DELAY: Duration = Duration::from_millis(100);
+/// This many are written at once, well before a session's log is full.
+const MAX_DELAYED_ACKS: usize = crate::link::UNCONFIRMED / 2;
 
 pub(crate) struct Leader {
     epoch: u64,
@@ -101,6 +105,11 @@ pub(crate) struct Batch {
     pub answers: Vec<(SessionId, u32, Answer)>,
     /// Queues whose delivery marks have changed.
     marked: Vec<u32>,
+    /// How many of `ops` delete a job that a client has acknowledged, and when the first did.
+    acks: usize,
+    first_ack: Option<Instant>,
+    /// Whether a session may be waiting until its acknowledgements are durable.
+    is_awaited: bool,
 }
 
 /// Something to be read in the store.
@@ -189,6 +198,21 @@ impl Leader {
             }
         }
         leader
+    }
+
+    /// Until when the current batch may wait. Nobody is waiting for a batch that has only
+    /// acknowledgements: AMQP does not confirm them, and sessions repeat them to a new leader.
+    pub fn batch_delayed_until(&self) -> Option<Instant> {
+        let batch = &self.batch;
+        let may_wait = batch.ops.len() == batch.acks
+            && batch.acks < MAX_DELAYED_ACKS
+            && !batch.is_awaited
+            && batch.confirms.is_empty()
+            && batch.answers.is_empty()
+            && batch.marked.is_empty()
+            && self.deferring.is_empty();
+        let until = batch.first_ack.filter(|_| may_wait)? + ACK_DELAY;
+        (until > Instant::now()).then_some(until)
     }
 
     /// Closes the current batch for writing, and starts the next one.

@@ -174,14 +174,15 @@ impl Led<'_> {
             leader.deliver_awake();
             let count = leader.reads.len().min(MAX_READS - reads.len());
             reads.extend(leader.reads.drain(..count).map(|read| perform(self.shard.clone(), read)));
-            if writes.len() < IN_FLIGHT && !leader.batch.is_empty() {
+            let delayed_until = leader.batch_delayed_until();
+            if writes.len() < IN_FLIGHT && !leader.batch.is_empty() && delayed_until.is_none() {
                 let mut batch = leader.take_batch();
                 let ops = Arc::new(std::mem::take(&mut batch.ops));
                 writes.push_back(write(self.shard.clone(), Arc::clone(&ops)));
                 written.push_back((batch, ops));
             }
             let has_room = leader.batch.ops.len() < BATCH && leader.batch.bytes < BATCH_BYTES;
-            let next = [leader.next_timer(), self.look].into_iter().flatten().min();
+            let next = [leader.next_timer(), self.look, delayed_until].into_iter().flatten().min();
             tokio::select! {
                 biased;
                 () = &mut evicted => break,

@@ -388,6 +388,7 @@ impl Session {
         let keys: Vec<ChannelKey> = self.channels.values().map(|channel| channel.key).collect();
         keys.into_iter().for_each(|key| self.leave_channel(key));
         self.channels.clear();
+        self.log.flush_settlements();
     }
 
     /// Whether new jobs go to the client.

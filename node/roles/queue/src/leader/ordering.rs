@@ -57,6 +57,9 @@ impl Leader {
     }
 
     fn execute(&mut self, id: SessionId, request: ToBroker, has_waited: bool) -> Option<Deferred> {
+        if !matches!(request, ToBroker::Settle { .. }) {
+            self.batch.is_awaited |= self.batch.settled.contains_key(&id);
+        }
         match request {
             ToBroker::Hello(_) => {}
             ToBroker::Call { call, question } => {

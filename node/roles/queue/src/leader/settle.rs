@@ -1,6 +1,7 @@
 //! What becomes of jobs that were delivered, and of those that die.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::{Leader, Read, SharedJob, milliseconds, now};
 use crate::dead_letter::{self, Reason};
@@ -30,6 +31,10 @@ impl Leader {
                 holder.wrote_in = self.batch_number;
                 holder.requeuing.insert(hand.queue, self.batch_number);
             }
+            if how == Settlement::Done && hand.job.is_none() {
+                self.batch.acks += 1;
+                self.batch.first_ack.get_or_insert_with(Instant::now);
+            }
             self.settle_one(*job, hand, how);
         }
         if self.dying_queued > dying_before
@@ -49,7 +54,10 @@ impl Leader {
                 queue.finished += 1;
                 match &hand.job {
                     Some(kept) => self.end_in_memory(hand.queue, job.place, kept.sizes()),
-                    None => self.batch.ops.push(Op::Delete { place: job.place, size: hand.size }),
+                    None => {
+                        queue.demand.released(job.place);
+                        self.batch.ops.push(Op::Delete { place: job.place, size: hand.size });
+                    }
                 }
             }
             Settlement::Return => self.give_back(job.place, hand),

@@ -308,3 +308,23 @@ async fn queues_in_which_nothing_happens_wake_nobody() {
     node.shows("the queue is there", |status| status.queues.len() == 1).await;
     assert!(!node.broker().status().has_changed().unwrap());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledgements_share_commits_and_return_their_credit_at_once() {
+    const JOBS: u64 = 200;
+    let node = Node::start().await;
+    let mut client = Client::connect(node.broker(), 1).await;
+    client.queue("jobs", &[]).await;
+    for _ in 0..JOBS {
+        client.publish("jobs", "job").await;
+    }
+    client.consume("jobs", 7, 1).await;
+    let before = node.commits();
+    for number in 1..=JOBS {
+        let jobs = vec![client.delivery().await.job];
+        client.say(ToBroker::Settle { number, jobs, how: Settlement::Done }).await;
+    }
+    let is_last = |word: &FromBroker| matches!(word, FromBroker::Settled { number: JOBS });
+    client.hear("the last settlement", |word| is_last(word).then_some(())).await;
+    assert!(node.commits() - before < JOBS / 4, "{} commits", node.commits() - before);
+}

@@ -126,6 +126,11 @@ impl Node {
         self.shows("the broker leads", |status| status.leads).await;
     }
 
+    /// How many transactions its store has committed.
+    pub fn commits(&self) -> u64 {
+        self.life.as_ref().expect("it runs").shard.position().sequence
+    }
+
     pub fn broker(&self) -> &Broker {
         &self.life.as_ref().expect("the node is alive").broker
     }

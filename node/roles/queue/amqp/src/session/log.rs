@@ -119,6 +119,13 @@ impl Log {
         self.ask(exchange_check(""), asker);
     }
 
+    /// Makes the broker commit this session's acknowledgements now, instead of with a later write.
+    pub fn flush_settlements(&mut self) {
+        if self.settlements > 0 {
+            self.fence(Asker::Session);
+        }
+    }
+
     pub fn publish(&mut self, publishing: Publishing) {
         self.publishes += 1;
         self.bytes += publishing.message.body.len();

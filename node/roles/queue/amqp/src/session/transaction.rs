@@ -128,6 +128,7 @@ impl Session {
             self.let_go(vec![held], how);
         }
         self.commits.push(Commit { channel: key, end: self.log.end(), has_failed: false });
+        self.log.flush_settlements();
     }
 
     pub(super) fn finish_rollback(&mut self, key: ChannelKey) {
