@@ -25,6 +25,8 @@ const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
 /// A request needs several turns to pass through its relay and its session.
 const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 const MAX_IDLE_TURNS: u32 = 6;
+/// After this many rounds in a row with a single client, no others are awaited.
+const SOLO_ROUNDS: u32 = 2;
 /// How long the subscribers of the previous primary are awaited. Their relays give up earlier.
 const INHERITED_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -45,6 +47,8 @@ pub struct Leader<'a> {
     waiters: Vec<Waiter>,
     /// Whether writes are refused for lack of disk space.
     is_disk_full: bool,
+    /// How many rounds in a row have served one client, and overlapped with no other.
+    solo_rounds: u32,
     /// Whether the last round of the term has started.
     is_ending: bool,
 }
@@ -100,6 +104,7 @@ impl<'a> Leader<'a> {
             rounds,
             waiters,
             is_disk_full,
+            solo_rounds: 0,
             is_ending: false,
         }
     }
@@ -160,10 +165,10 @@ impl<'a> Leader<'a> {
         self.rounds.is_empty() || has_capacity && 2 * self.waiters.len() > waiters
     }
 
-    /// Lets the requests that are already arriving share the next commit. It never sleeps, so it
-    /// delays a single client only by a few polls of the sockets.
+    /// Lets the requests that are already arriving share the next commit. It never sleeps.
     async fn fill_batch(&mut self) {
-        if self.term.primary.access(|state| state.store.effect_bytes()) == Some(0) {
+        let is_solo = self.solo_rounds >= SOLO_ROUNDS && self.rounds.is_empty();
+        if is_solo || self.term.primary.access(|state| state.store.effect_bytes()) == Some(0) {
             return;
         }
         let (started, mut idle_turns) = (Instant::now(), 0);
@@ -233,6 +238,8 @@ impl<'a> Leader<'a> {
         } else {
             waiters = std::mem::take(&mut self.waiters);
         }
+        let is_solo = waiters.len() <= 1 && self.rounds.is_empty();
+        self.solo_rounds = if is_solo { self.solo_rounds.saturating_add(1) } else { 0 };
         self.rounds.push_back(Round { waiters, commit, bytes });
         Ok(())
     }

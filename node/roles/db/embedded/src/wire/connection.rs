@@ -151,21 +151,21 @@ impl Connection {
             self.switch.admit().await.map_err(End::Fatal)?;
         }
         self.wire.output.reserve(SHORT_RESPONSE);
-        // In a box, so that a connection that waits for its client is small.
-        Box::pin(self.message(header, body)).await
+        self.message(header, body).await
     }
 
+    /// Whatever may execute a statement is boxed, so that a waiting connection is small.
     async fn message(&mut self, header: Header, body: Bytes) -> Result<(), End> {
         let message = Message::parse(header.kind, &body).map_err(WireError::from)?;
         if self.skipping && !matches!(message, Message::Sync | Message::Terminate) {
             return Ok(());
         }
         match message {
-            Message::Query(text) => self.query(text).await,
+            Message::Query(text) => Box::pin(self.query(text)).await,
             Message::Parse { name, query, types } => self.parse(name, query, &types).await,
             Message::Bind(bind) => self.bind(&body, bind).await,
-            Message::Describe(target) => self.describe(target).await,
-            Message::Execute { portal, max_rows } => self.execute(portal, max_rows).await,
+            Message::Describe(target) => Box::pin(self.describe(target)).await,
+            Message::Execute { portal, max_rows } => Box::pin(self.execute(portal, max_rows)).await,
             Message::Close(target) => {
                 match target {
                     Target::Statement(name) => self.session.forget_statement(name),

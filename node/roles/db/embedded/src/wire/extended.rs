@@ -19,7 +19,7 @@ impl Connection {
         if error.state == SqlState::ADMIN_SHUTDOWN {
             return Err(End::Fatal(error.clone()));
         }
-        self.session.fail().await;
+        Box::pin(self.session.fail()).await;
         self.error(error);
         self.skipping = true;
         self.described = None;
@@ -304,8 +304,11 @@ impl Connection {
     pub async fn sync(&mut self) -> Result<(), End> {
         let was_skipping = std::mem::take(&mut self.skipping);
         self.described = None;
-        if !was_skipping && let Err(error) = self.session.finish_implicit().await {
-            self.session.fail().await;
+        if !was_skipping
+            && self.session.phase() == Phase::Implicit
+            && let Err(error) = Box::pin(self.session.finish_implicit()).await
+        {
+            Box::pin(self.session.fail()).await;
             self.error(&error);
         }
         self.session.end_of_series();
