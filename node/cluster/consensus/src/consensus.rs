@@ -259,7 +259,8 @@ impl Consensus {
         }
     }
 
-    pub(crate) fn wal(&self) -> &Wal {
+    /// The node's write-ahead log.
+    pub fn wal(&self) -> &Wal {
         &self.0.config.wal
     }
 

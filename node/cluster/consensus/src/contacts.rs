@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 use openraft::{RaftMetrics, ServerState};
@@ -14,9 +15,13 @@ use rung_proto::NodeId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::late::LatePolicy;
 use crate::lease::LeaseConfig;
 use crate::raft_types::{RaftMembership, Types};
 use crate::status::Position;
+
+/// Beyond this round trip, a reader on the follower would lose time by requesting the commit.
+pub(crate) const NEARBY: Duration = Duration::from_millis(5);
 
 /// Orders requests and reads, whatever the resolution of the clock.
 static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
@@ -44,7 +49,7 @@ impl Stamp {
 
 /// The newest responses of one replica in the current term.
 pub(crate) struct Contact {
-    sent_at: Instant,
+    pub sent_at: Instant,
     pub serial: u64,
     /// On the lease clock.
     pub lease_until: Option<Duration>,
@@ -54,6 +59,36 @@ pub(crate) struct Contact {
     pub known_commit: Option<Position>,
     /// Whether openraft's next heartbeat to it is acknowledged locally.
     pub skips_heartbeat: bool,
+    pub replication: Replication,
+}
+
+/// How a replica takes entries and serves reads; see [`crate::late`] and [`crate::grant`].
+#[derive(Default)]
+pub(crate) struct Replication {
+    /// The last entry that was sent to it, and the last that it has acknowledged.
+    pub sent: Option<u64>,
+    pub matched: Option<u64>,
+    /// No unacknowledged entry was sent before this time.
+    pub unacknowledged_since: Option<Instant>,
+    /// A moving average of the time that it takes to acknowledge entries.
+    pub append_time: Option<Duration>,
+    /// When it last requested a read barrier, and last delayed a commit.
+    pub read_at: Option<Instant>,
+    pub slow_at: Option<Instant>,
+    pub grant_until: Option<Instant>,
+    /// Wakes its pipeline while that holds entries back.
+    pub waker: Option<Waker>,
+}
+
+impl Replication {
+    fn acknowledge(&mut self, matched: Option<u64>, sent_at: Instant) {
+        if matched > self.matched {
+            self.matched = matched;
+            let sample = sent_at.elapsed();
+            self.append_time = Some((self.append_time.unwrap_or(sample) * 7 + sample) / 8);
+            self.unacknowledged_since = (matched < self.sent).then_some(sent_at);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -66,11 +101,33 @@ pub(crate) struct State {
     pub released_term: Option<u64>,
     /// When a read last renewed the lease ahead of time.
     pub renewed_at: Option<Instant>,
+    pub late: LatePolicy,
+    pub grants_paused_until: Option<Instant>,
 }
 
 impl State {
     pub(crate) fn contact(&self, term: u64, node: u64) -> Option<&Contact> {
         self.peers.get(&NodeId(node)).filter(|_| self.term == term)
+    }
+
+    /// Gives up the lease, and gives no further grants, for the rest of `term`.
+    pub(crate) fn release(&mut self, term: u64) {
+        self.released_term = self.released_term.max(Some(term));
+    }
+
+    /// Records that the entries up to `last` are being sent to `node`.
+    pub(crate) fn record_sent(&mut self, node: NodeId, last: Option<u64>) {
+        if let Some(Contact { replication, .. }) = self.peers.get_mut(&node)
+            && last > replication.matched
+        {
+            replication.sent = last;
+            replication.unacknowledged_since.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// The usual time in which the fastest replica acknowledges entries.
+    pub(crate) fn min_append_time(&self) -> Duration {
+        self.peers.values().filter_map(|it| it.replication.append_time).min().unwrap_or_default()
     }
 }
 
@@ -78,7 +135,7 @@ pub(crate) struct Contacts {
     state: Mutex<State>,
     pub responded: Notify,
     pub leases: Option<LeaseConfig>,
-    election_max: Duration,
+    pub election_max: Duration,
 }
 
 impl Contacts {
@@ -101,8 +158,7 @@ impl Contacts {
             // A longer promise would delay the election after a timeout.
             let duration = leases.duration(self.round_trip(to))?.min(self.election_max);
             let millis = u32::try_from(duration.as_millis()).ok()?;
-            let usable = Duration::from_millis(millis.into()) * leases.usable_percent / 100;
-            Some((millis, (leases.clock)() + usable))
+            Some((millis, (leases.clock)() + leases.usable(millis)))
         });
         let (lease_ms, lease_until) = lease.unzip();
         let serial = NEXT_SERIAL.fetch_add(1, Ordering::SeqCst);
@@ -110,8 +166,16 @@ impl Contacts {
     }
 
     /// Records that `node` followed this leader in `term` when it received a request. Only
-    /// heartbeats measure the round trip, because entries wait for the disk.
-    pub(crate) fn record(&self, node: NodeId, term: u64, sent: Stamp, is_heartbeat: bool) {
+    /// heartbeats measure the round trip, because entries wait for the disk. `matched` is the last
+    /// entry that the response has acknowledged.
+    pub(crate) fn record(
+        &self,
+        node: NodeId,
+        term: u64,
+        sent: Stamp,
+        is_heartbeat: bool,
+        matched: Option<u64>,
+    ) {
         let mut state = self.state();
         if term < state.term {
             return;
@@ -126,10 +190,12 @@ impl Contacts {
             round_trip: None,
             known_commit: None,
             skips_heartbeat: false,
+            replication: Replication::default(),
         });
         contact.sent_at = contact.sent_at.max(sent.at);
         contact.serial = contact.serial.max(sent.serial);
         contact.lease_until = contact.lease_until.max(sent.lease_until);
+        contact.replication.acknowledge(matched, sent.at);
         if is_heartbeat {
             let sample = sent.at.elapsed();
             let previous = contact.round_trip.unwrap_or(sample);

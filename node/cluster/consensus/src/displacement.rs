@@ -75,7 +75,8 @@ impl Group {
         let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
         let call = |request| self.0.peers.call(leader.node, request, &[], deadline);
         // Only the first needs a quorum, and only the second returns the term.
-        let term = Request::LastCommit { deadline_ms, term: None, leased: false };
+        let term =
+            Request::LastCommit { deadline_ms, term: None, leased: false, wants_grant: false };
         matches!(call(Request::ReadIndex { deadline_ms }).await, Ok(Answer::ReadAt(_)))
             && matches!(call(term).await, Ok(Answer::LastCommit(it)) if it.term == leader.term)
     }

@@ -23,6 +23,7 @@ use crate::config::GroupConfig;
 use crate::election_timer::{ElectionTimer, SharedTimer};
 use crate::entry;
 use crate::error::{ChangeError, ProposeError, Refusal};
+use crate::grant::Holder;
 use crate::log::GroupLog;
 use crate::message::{Answer, Ballot, Request};
 use crate::peer::Peers;
@@ -64,6 +65,7 @@ pub(crate) struct GroupInner {
     pub(crate) status_sender: Weak<watch::Sender<GroupStatus>>,
     pub(crate) sleep: Sleep,
     pub(crate) returning: Returning,
+    pub(crate) holder: Mutex<Holder>,
     pub(crate) divergence: Mutex<Option<crate::Divergence>>,
     /// The term of the last leader that was found to have been replaced.
     pub(crate) stale_term: std::sync::atomic::AtomicU64,
@@ -344,7 +346,7 @@ impl Group {
             if to == self.0.node {
                 return Ok(());
             }
-            timeout_at(until, self.prepare_proposal())
+            timeout_at(until, self.prepare_transfer().then(|()| self.prepare_proposal()))
                 .await
                 .map_err(|_| ChangeError::OutcomeUnknown)?;
             self.0.sleep.begin_transfer(self.0.log.newest_vote_term());
@@ -540,12 +542,12 @@ impl Group {
                 Ok(transfer_answer(answer))
             }
             Request::ReadIndex { deadline_ms } => {
-                self.answer_read(from, Read::new(Proof::Quorum, None), deadline_ms).await
+                self.answer_read(from, Read::new(Proof::Quorum, None), deadline_ms, false).await
             }
-            Request::LastCommit { deadline_ms, term, leased } => {
+            Request::LastCommit { deadline_ms, term, leased, wants_grant } => {
                 let proof = if leased { Proof::Lease } else { Proof::Responses };
                 let read = Read::new(proof, term.map(|term| (from, term)));
-                self.answer_read(from, read, deadline_ms).await
+                self.answer_read(from, read, deadline_ms, wants_grant).await
             }
             Request::IsComplete { deadline_ms } => {
                 let deadline = Duration::from_millis(u64::from(deadline_ms));

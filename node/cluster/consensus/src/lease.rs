@@ -24,6 +24,9 @@ pub struct LeaseConfig {
     pub usable_percent: u32,
     /// The leader's clock. It must be monotonic, and advance while the machine is suspended.
     pub clock: Arc<dyn Fn() -> Duration + Send + Sync>,
+    /// A fault that simulations must catch: writes are acknowledged without a grant's holder.
+    #[cfg(any(test, debug_assertions, feature = "simulation"))]
+    pub ignores_holders: bool,
 }
 
 impl LeaseConfig {
@@ -34,7 +37,14 @@ impl LeaseConfig {
             max: Duration::from_millis(500),
             usable_percent: 90,
             clock: Arc::new(clock),
+            #[cfg(any(test, debug_assertions, feature = "simulation"))]
+            ignores_holders: false,
         }
+    }
+
+    /// The part of a promise or grant that its beneficiary relies on.
+    pub(crate) fn usable(&self, millis: u32) -> Duration {
+        Duration::from_millis(millis.into()) * self.usable_percent / 100
     }
 
     /// The promise to request from a voter at this distance.

@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, FutureExt, ready};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
 use rung_proto::{GroupId, NodeId, encoding};
 use rung_wal::{GroupState, LogEntry, ReadError, Wal, WalError, Write};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::entry;
 use crate::lease::Promise;
@@ -73,7 +72,9 @@ struct Inner {
     damage: OnceLock<String>,
     was_dropped: bool,
     promise: Promise,
-    appends: Appends,
+    appends: Arc<Appends>,
+    /// The index of the last entry that was appended, before it is synced, sent or acknowledged.
+    last_index: AtomicU64,
     prefetch: Prefetch,
 }
 
@@ -233,6 +234,7 @@ impl GroupLog {
             was_dropped,
             promise,
             appends,
+            last_index: AtomicU64::new(last_of(&state).map_or(0, |last| last.index)),
             prefetch,
         };
         Ok(Self(Arc::new(inner)))
@@ -292,6 +294,19 @@ impl GroupLog {
         last_of(&self.0.wal.state(self.0.group))
     }
 
+    pub(crate) fn last_index(&self) -> u64 {
+        self.0.last_index.load(Ordering::SeqCst)
+    }
+
+    /// Whether no vote of a term after `term` was submitted, and no membership was appended
+    /// after `index`.
+    pub(crate) fn is_unchanged_since(&self, term: u64, index: u64) -> bool {
+        let known = self.known();
+        known.submitted_term <= term
+            && known.vote.is_some_and(|vote| vote.leader_id.term == term)
+            && known.membership.is_none_or(|it| it.index <= index)
+    }
+
     /// The last entry that was noted as committed.
     pub(crate) fn committed(&self) -> Option<Position> {
         self.known().committed.as_ref().map(position)
@@ -329,21 +344,26 @@ impl GroupLog {
         error
     }
 
-    /// Queues a write, after a pause while too much of all groups waits already.
-    /// The result resolves when it is on the disk.
-    async fn queue(&self, writes: Vec<Write>) -> BoxFuture<'static, Result<(), WalError>> {
-        loop {
-            let mut written = self.0.wal.write(self.0.group, writes.clone()).boxed();
-            match (&mut written).now_or_never() {
-                None => return written,
-                Some(Err(WalError::QueueFull { .. })) => tokio::time::sleep(QUEUE_PAUSE).await,
-                Some(result) => return ready(result).boxed(),
+    /// Queues a write, and waits first while the queue of all groups is full. `done` is called when
+    /// the write is on disk, together with all earlier ones, or has failed.
+    async fn queue<F>(&self, writes: Vec<Write>, mut done: F)
+    where
+        F: FnOnce(Result<(), WalError>) + Send + 'static,
+    {
+        while let Err((error, returned)) = self.0.wal.write_then(self.0.group, writes.clone(), done)
+        {
+            if !matches!(error, WalError::QueueFull { .. }) {
+                return returned(Err(error));
             }
+            done = returned;
+            tokio::time::sleep(QUEUE_PAUSE).await;
         }
     }
 
     async fn write(&self, writes: Vec<Write>) -> io::Result<()> {
-        self.queue(writes).await.await.map_err(io::Error::other)
+        let (sender, written) = oneshot::channel();
+        self.queue(writes, move |result| drop(sender.send(result))).await;
+        written.await.unwrap_or(Err(WalError::Closed)).map_err(io::Error::other)
     }
 
     /// What is committed, once, if it has not been written yet.
@@ -561,16 +581,17 @@ impl RaftLogStorage<Types> for GroupLog {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut written = Vec::new();
         let (mut piece, mut bytes) = (Vec::new(), 0);
         for RaftEntry { log_id, payload } in entries {
             if matches!(payload, openraft::EntryPayload::Membership(_)) {
                 self.known().membership = Some(log_id);
             }
+            self.0.last_index.store(log_id.index, Ordering::SeqCst);
             let payload = entry::to_bytes(&payload);
             if bytes + payload.len() > WRITE_BYTES && !piece.is_empty() {
                 let entries = std::mem::take(&mut piece);
-                written.push(self.queue(vec![Write::Append { entries }]).await);
+                // If this piece fails, so does the last one, which would leave a gap.
+                self.queue(vec![Write::Append { entries }], drop).await;
                 bytes = 0;
             }
             bytes += payload.len();
@@ -578,15 +599,14 @@ impl RaftLogStorage<Types> for GroupLog {
         }
         let mut writes = vec![Write::Append { entries: piece }];
         writes.extend(self.unwritten_committed());
-        written.push(self.queue(writes).await);
-        let (log, serial) =
-            (self.clone(), self.0.appends.queued.fetch_add(1, Ordering::SeqCst) + 1);
-        tokio::spawn(async move {
-            let result = futures_util::future::try_join_all(written).await;
-            callback.io_completed(result.map(drop).map_err(io::Error::other));
-            log.0.appends.completed.fetch_max(serial, Ordering::SeqCst);
-            log.0.appends.changed.notify_waiters();
-        });
+        let appends = Arc::clone(&self.0.appends);
+        let serial = appends.queued.fetch_add(1, Ordering::SeqCst) + 1;
+        let done = move |result: Result<(), WalError>| {
+            callback.io_completed(result.map_err(io::Error::other));
+            appends.completed.fetch_max(serial, Ordering::SeqCst);
+            appends.changed.notify_waiters();
+        };
+        self.queue(writes, done).await;
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use rung_proto::{Generation, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::entry;
+use crate::grant::Grant;
 use crate::raft_types::{RaftEntry, RaftVote, position};
 use crate::shared_heartbeat::GroupList;
 use crate::status::Position;
@@ -134,6 +135,8 @@ pub(crate) enum Request {
         deadline_ms: u32,
         term: Option<u64>,
         leased: bool,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        wants_grant: bool,
     },
 }
 
@@ -159,6 +162,7 @@ pub(crate) enum Answer {
     // Like `Appended`, with the promise that the header requested.
     Promised,
     LastCommit(Position),
+    Granted(Position, Grant),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,11 +1,11 @@
 //! One replica's connection to another, as the protocol uses it.
 
-use std::collections::VecDeque;
+mod pipeline;
+
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,9 +25,8 @@ use openraft::raft::{
 use rung_proto::encoding;
 use rung_proto::{Generation, GroupId, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::sleep;
 
-use crate::commit_batch::CommitBatch;
+use self::pipeline::Pipeline;
 use crate::contacts::{Contacts, Stamp};
 use crate::message::{Answer, Ballot, Header, Request, SnapshotHeader, encode_request};
 use crate::network::{ByteStream, Network, NetworkError};
@@ -128,28 +127,26 @@ impl Peers {
             let error = NetworkError::Unreachable(to, "it has not verified this node".to_owned());
             return std::future::ready(Err(rpc_error(&error))).boxed();
         }
-        match request {
-            Request::Append { ballot, .. } => {
-                let (contacts, sent) = (Arc::clone(&self.contacts), self.contacts.stamp(to));
-                let record = move |answer: &Rpc<Answer>| {
-                    let sent = match answer {
-                        Ok(Answer::Promised) => sent,
-                        Ok(Answer::Appended | Answer::AppendedUpTo(_) | Answer::Conflict) => {
-                            sent.without_lease()
-                        }
-                        _ => return,
-                    };
-                    contacts.record(to, ballot.term, sent, is_heartbeat);
+        if let Request::Append { ballot, previous, .. } = request {
+            let (contacts, sent) = (Arc::clone(&self.contacts), self.contacts.stamp(to));
+            let last = entries.last().map(|it| it.log_id.index).or(previous.map(|it| it.index));
+            if !is_heartbeat {
+                contacts.state().record_sent(to, last);
+            }
+            let call = self.exchange(to, request, entries, Some(sent), deadline);
+            return Box::pin(async move {
+                let answer = call.await?;
+                let (sent, matched) = match answer {
+                    Answer::Promised => (sent, last),
+                    Answer::Appended => (sent.without_lease(), last),
+                    Answer::AppendedUpTo(it) => (sent.without_lease(), it.map(|it| it.index)),
+                    Answer::Conflict => (sent.without_lease(), None),
+                    _ => return Ok(answer),
                 };
-                let call = self.exchange(to, request, entries, Some(sent), deadline);
-                return call.inspect(record).boxed();
-            }
-            // The receiver releases its promise.
-            Request::Transfer { ballot, to: successor, .. } if successor != ballot.node => {
-                let mut state = self.contacts.state();
-                state.released_term = state.released_term.max(Some(ballot.term));
-            }
-            _ => {}
+                contacts.record(to, ballot.term, sent, is_heartbeat, matched);
+                contacts.wait_for_holders(matched).await;
+                Ok(answer)
+            });
         }
         self.exchange(to, request, entries, None, deadline).boxed()
     }
@@ -266,17 +263,8 @@ impl RaftNetworkV2<Types> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let mut pipeline = Pipeline {
-            heartbeat_timeout: self.is_for_heartbeats.then(|| option.hard_ttl()),
-            peer: self,
-            input: Some(input),
-            under_way: VecDeque::new(),
-            last: None,
-            held: None,
-            batch: CommitBatch::default(),
-            answered: 0,
-            ended: false,
-        };
+        let heartbeat_timeout = self.is_for_heartbeats.then(|| option.hard_ttl());
+        let mut pipeline = Pipeline::new(self, input, heartbeat_timeout);
         let answers = futures_util::stream::poll_fn(move |context| pipeline.poll_next(context));
         async move { Ok(answers.boxed()) }.boxed()
     }
@@ -334,6 +322,10 @@ impl RaftNetworkV2<Types> for Peer {
             to: NodeId(*rpc.to_node_id()),
             last: rpc.last_log_id().map(position),
         };
+        // The receiver releases its promise, and its vote request releases those of the others.
+        let (contacts, term) = (&self.peers.contacts, rpc.from_leader().leader_id.term);
+        contacts.state().release(term);
+        contacts.wait_for_holders(Some(u64::MAX)).await;
         match self.peers.call(self.to, request, &[], option.hard_ttl()).await? {
             Answer::Transferring => Ok(Ok(())),
             Answer::TransferVoteChanged { expected, actual } => {
@@ -354,32 +346,6 @@ impl RaftNetworkV2<Types> for Peer {
 }
 
 impl Peer {
-    /// How long a commit waits for the next entries, if a one-way message announces it then.
-    fn commit_delay(&self) -> Option<Duration> {
-        let contacts = &self.peers.contacts;
-        let delay = self.peers.commit_delay?;
-        Some(if contacts.round_trip(self.to) < NEARBY { delay } else { HELD })
-    }
-
-    fn batch_period(&self) -> Option<Duration> {
-        self.peers.batches_commits.then(|| self.commit_delay())?.filter(|delay| *delay > HELD)
-    }
-
-    fn announce_commit(&self, request: &AppendEntriesRequest<Types>) {
-        let Self { peers, to, .. } = self;
-        let known = peers.contacts.state().peers.get(to).and_then(|it| it.known_commit);
-        if known < request.leader_commit.as_ref().map(position) {
-            peers.traffic.count(Some(Kind::Commit));
-            peers.network.post(*to, peers.encode(append_request(request), &[], None));
-        }
-    }
-
-    /// Whether to acknowledge this heartbeat locally; see [`crate::Group::prepare_proposal`].
-    fn skips_heartbeat(&self) -> bool {
-        let mut state = self.peers.contacts.state();
-        state.peers.get_mut(&self.to).is_some_and(|it| std::mem::take(&mut it.skips_heartbeat))
-    }
-
     /// `limit` applies to each step, because the whole transfer takes as long as its size requires.
     async fn send_snapshot(
         &self,
@@ -446,161 +412,6 @@ impl Peer {
 
 async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(limit, step).await?
-}
-
-enum Sent {
-    Waiting(BoxFuture<'static, Rpc<Answer>>),
-    Answered(Rpc<Answer>),
-}
-
-struct UnderWay {
-    previous: Option<RaftLogId>,
-    last: Option<RaftLogId>,
-    sent: Sent,
-}
-
-/// Messages with entries, several under way, answered in their order.
-struct Pipeline<'s, S> {
-    peer: &'s Peer,
-    /// Present for a heartbeat. openraft sends the next one only when this one has ended, so a
-    /// lost heartbeat must time out before the follower does.
-    heartbeat_timeout: Option<Duration>,
-    input: Option<S>,
-    under_way: VecDeque<UnderWay>,
-    /// The last entry that was sent.
-    last: Option<RaftLogId>,
-    /// A message that says no more than that entries are committed, and how long it waits
-    /// for the next one that has some.
-    held: Option<(AppendEntriesRequest<Types>, BoxFuture<'static, ()>)>,
-    batch: CommitBatch,
-    answered: u64,
-    ended: bool,
-}
-
-/// For so long a follower does not learn that the last entries are committed, if it could
-/// learn it from the next ones. A message by itself, and its answer, cost as much as those
-/// that carry entries, and while something is written the next entries are seldom later.
-const HELD: Duration = Duration::from_millis(1);
-/// Beyond this round trip, a reader on the follower would lose time by requesting the commit.
-const NEARBY: Duration = Duration::from_millis(5);
-
-impl<S> Pipeline<'_, S>
-where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
-{
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Rpc<AppendResult<Types>>>> {
-        if self.ended {
-            return Poll::Ready(None);
-        }
-        self.send_more(context);
-        let Some(first) = self.under_way.front_mut() else {
-            return if self.input.is_none() { Poll::Ready(None) } else { Poll::Pending };
-        };
-        let answer = match &mut first.sent {
-            Sent::Answered(answer) => std::mem::replace(answer, Ok(Answer::Appended)),
-            Sent::Waiting(call) => match call.poll_unpin(context) {
-                Poll::Ready(answer) => answer,
-                Poll::Pending => return Poll::Pending,
-            },
-        };
-        let UnderWay { previous, last, .. } =
-            self.under_way.pop_front().expect("the first was just seen");
-        // The next poll refills the window. This response could confirm a request taken now.
-        let result = self.result(answer, previous, last);
-        self.answered += 1;
-        self.ended = !matches!(result, Ok(Ok(acknowledged)) if acknowledged == last);
-        Poll::Ready(Some(result))
-    }
-
-    /// Sends until the window is full. Each call is polled once here, so that
-    /// the messages are queued in their order.
-    fn send_more(&mut self, context: &mut Context<'_>) {
-        while self.under_way.len() < self.peer.peers.window {
-            let Some(input) = &mut self.input else { break };
-            match input.poll_next_unpin(context) {
-                Poll::Pending => break,
-                Poll::Ready(None) => self.input = None,
-                // The next one says what it says.
-                Poll::Ready(Some(request)) if self.says_only_what_is_committed(&request) => {
-                    let until = self.held.take().map(|(_, until)| until);
-                    let until = until.unwrap_or_else(|| match self.peer.batch_period() {
-                        Some(period) => {
-                            rung_sched::sleep_until(rung_sched::tick_within(period)).boxed()
-                        }
-                        None => sleep(self.peer.commit_delay().unwrap_or(HELD)).boxed(),
-                    });
-                    self.held = Some((request, until));
-                }
-                Poll::Ready(Some(mut request)) => {
-                    self.held = None;
-                    if self.peer.batch_period().is_some() {
-                        self.batch.add(&mut request);
-                    }
-                    self.push(&request, context);
-                }
-            }
-        }
-        if let Some((request, mut until)) = self.held.take() {
-            let is_due = self.input.is_none() || until.poll_unpin(context).is_ready();
-            if is_due && self.peer.commit_delay().is_some() {
-                self.peer.announce_commit(&request);
-                self.batch = CommitBatch::default();
-            } else if is_due && self.under_way.len() < self.peer.peers.window {
-                self.push(&request, context);
-            } else {
-                self.held = Some((request, until));
-            }
-        }
-    }
-
-    fn says_only_what_is_committed(&self, request: &AppendEntriesRequest<Types>) -> bool {
-        request.entries.is_empty() && self.last.is_some() && request.prev_log_id == self.last
-    }
-
-    fn push(&mut self, request: &AppendEntriesRequest<Types>, context: &mut Context<'_>) {
-        let sent = self.send(request, context);
-        let last = request.entries.last().map(|entry| entry.log_id);
-        self.last = last.or(self.last);
-        let (previous, last) = (request.prev_log_id, last.or(request.prev_log_id));
-        self.under_way.push_back(UnderWay { previous, last, sent });
-    }
-
-    fn send(&self, request: &AppendEntriesRequest<Types>, context: &mut Context<'_>) -> Sent {
-        if self.peer.is_for_heartbeats && self.peer.skips_heartbeat() {
-            return Sent::Answered(Ok(Answer::Appended));
-        }
-        // On a busy stream, a message without entries may queue behind many that have some.
-        let Peer { peers, to, .. } = self.peer;
-        let deadline = peers.append_deadline;
-        let mut call = peers.call(*to, append_request(request), &request.entries, deadline);
-        if let Some(limit) = self.heartbeat_timeout {
-            let timed_out = |error| Err(RPCError::Network(RaftNetworkError::new(&error)));
-            let limited = tokio::time::timeout(limit + rung_sched::allowance(), call);
-            call = limited.map(move |result| result.unwrap_or_else(timed_out)).boxed();
-        }
-        match call.poll_unpin(context) {
-            Poll::Ready(answer) => Sent::Answered(answer),
-            Poll::Pending => Sent::Waiting(call),
-        }
-    }
-
-    fn result(
-        &self,
-        answer: Rpc<Answer>,
-        previous: Option<RaftLogId>,
-        last: Option<RaftLogId>,
-    ) -> Rpc<AppendResult<Types>> {
-        let result = append_result(answer?, previous, last)?;
-        // The follower had accepted the messages before this one when it answered
-        // them, so it misses `previous` only because this one overtook them. That
-        // says nothing about its log, and the protocol would take it for a loss.
-        if self.answered > 0 && matches!(result, Err(AppendError::Conflict { .. })) {
-            return Err(RPCError::Network(RaftNetworkError::from_string(
-                "a message arrived out of order",
-            )));
-        }
-        Ok(result)
-    }
 }
 
 /// An answer to a snapshot, as it ends the stream.

@@ -53,7 +53,7 @@ impl Read {
 }
 
 /// Whether every quorum that could elect a successor needs one of the `loyal` voters.
-fn blocks_elections(metrics: &RaftMetrics<Types>, loyal: impl Fn(u64) -> bool) -> bool {
+pub(crate) fn blocks_elections(metrics: &RaftMetrics<Types>, loyal: impl Fn(u64) -> bool) -> bool {
     let memberships = [&metrics.committed_membership_config, &metrics.membership_config];
     memberships.iter().all(|stored| !is_quorum(stored.membership(), |node| !loyal(node)))
 }
@@ -77,7 +77,8 @@ impl Group {
         self.barrier(Proof::Responses, deadline).await
     }
 
-    /// Like [`Group::freshness_barrier`], but a leader with a lease contacts no other voter.
+    /// Like [`Group::freshness_barrier`], but a leader with a lease, or a follower with a grant,
+    /// contacts no other voter.
     ///
     /// # Errors
     /// As [`Group::read_barrier`].
@@ -85,13 +86,14 @@ impl Group {
         self.barrier(Proof::Lease, deadline).await
     }
 
-    /// Whether this node leads under a lease and has applied every commit, so that
+    /// Whether this node has a lease or a grant and has applied every commit, so that
     /// [`Group::leased_barrier`] would return at once.
     pub fn is_current(&self) -> bool {
-        matches!(self.try_commit(&Read::new(Proof::Lease, None)), Ok(Some(at)) if self.has_applied(at.index))
+        self.read_under_grant().is_some()
+            || matches!(self.try_commit(&Read::new(Proof::Lease, None)), Ok(Some(at)) if self.has_applied(at.index))
     }
 
-    fn has_applied(&self, index: u64) -> bool {
+    pub(crate) fn has_applied(&self, index: u64) -> bool {
         self.0.metrics.borrow_watched().last_applied.is_some_and(|it| it.index >= index)
     }
 
@@ -105,6 +107,11 @@ impl Group {
             let until = Instant::now() + deadline;
             // Nothing else may be awaited, and a loop of reads must not starve other tasks.
             tokio::task::coop::consume_budget().await;
+            if proof == Proof::Lease
+                && let Some(index) = self.read_under_grant()
+            {
+                return Ok(index);
+            }
             let index = self.read_index(proof, until).await?;
             if self.has_applied(index) {
                 return Ok(index);
@@ -223,16 +230,22 @@ impl Group {
     ) -> Result<u64, ReadError> {
         let (peers, deadline) = (&self.0.peers, until.saturating_duration_since(Instant::now()));
         let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
+        // An abstaining replica may have forgotten a vote.
+        let term = (!self.abstains()).then(|| self.0.log.newest_vote_term());
+        let leased = proof == Proof::Lease;
+        let requested_at = term.filter(|_| leased).and_then(|_| self.wants_grant());
         let request = if proof != Proof::Quorum {
-            // An abstaining replica may have forgotten a vote.
-            let term = (!self.abstains()).then(|| self.0.log.newest_vote_term());
-            Request::LastCommit { deadline_ms, term, leased: proof == Proof::Lease }
+            Request::LastCommit { deadline_ms, term, leased, wants_grant: requested_at.is_some() }
         } else {
             Request::ReadIndex { deadline_ms }
         };
-        match peers.call(leader, request, &[], deadline).await {
+        let answer = peers.call(leader, request, &[], deadline).await;
+        if let (Ok(Answer::Granted(commit, grant)), Some(requested_at)) = (&answer, requested_at) {
+            self.hold_grant(commit.term, *grant, requested_at);
+        }
+        match answer {
             Ok(Answer::ReadAt(index)) => Ok(index.unwrap_or_default()),
-            Ok(Answer::LastCommit(commit)) => {
+            Ok(Answer::LastCommit(commit) | Answer::Granted(commit, _)) => {
                 let learned = timeout_at(until, self.learn_commit(leader, commit)).await;
                 learned.map(|()| commit.index).map_err(|_| ReadError::Deadline)
             }
@@ -261,18 +274,22 @@ impl Group {
         from: NodeId,
         read: Read,
         deadline_ms: u32,
+        wants_grant: bool,
     ) -> Result<Answer, Refusal> {
         let until = Instant::now() + Duration::from_millis(deadline_ms.into());
-        let proof = read.proof;
+        let (proof, follower) = (read.proof, read.follower);
+        self.0.peers.contacts.state().record_read(from);
         if proof == Proof::Quorum {
             self.confirm_abstainer(from).await;
         }
         match self.confirmed_commit(read, until).await {
             Ok(commit) if proof == Proof::Quorum => Ok(Answer::ReadAt(Some(commit.index))),
             Ok(commit) => {
+                let wants_grant = wants_grant && follower == Some((from, commit.term));
+                let grant = wants_grant.then(|| self.give_grant(from, commit.term)).flatten();
                 let mut state = self.0.peers.contacts.state();
                 state.peers.entry(from).and_modify(|it| it.known_commit = Some(commit));
-                Ok(Answer::LastCommit(commit))
+                Ok(grant.map_or(Answer::LastCommit(commit), |it| Answer::Granted(commit, it)))
             }
             Err(ReadError::NotLeader { leader }) => Ok(Answer::NotLeader(leader)),
             Err(ReadError::Stopped(why)) => Err(Refusal::Stopped(why)),

@@ -1,6 +1,7 @@
 //! What the protocol reports of a group, as the group's users see it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,14 +19,33 @@ use crate::returning::Return;
 use crate::sleep::Sleep;
 use crate::status::{GroupRole, GroupStatus, Leadership};
 
-fn node_ids(ids: impl Iterator<Item = u64>) -> BTreeSet<NodeId> {
-    ids.map(NodeId).collect()
+/// Allocates only if the set changes.
+fn assign<I: Iterator<Item = NodeId>>(set: &mut BTreeSet<NodeId>, ids: impl Fn() -> I) {
+    if !set.iter().copied().eq(ids()) {
+        *set = ids().collect();
+    }
 }
 
 /// What the protocol reports, as our users see it.
 pub(crate) fn status_of(metrics: &RaftMetrics<Types>, contacts: &Contacts) -> GroupStatus {
+    let mut status = GroupStatus::default();
+    update(&mut status, metrics, contacts);
+    status
+}
+
+/// Overwrites every field, and reuses the collections: a commit changes only indexes.
+fn update(status: &mut GroupStatus, metrics: &RaftMetrics<Types>, contacts: &Contacts) {
     let membership = metrics.membership_config.membership();
-    let voters = node_ids(membership.voter_ids());
+    let (mut voters, mut learners) = (take(&mut status.voters), take(&mut status.learners));
+    let is_voter = |id: &NodeId| membership.get_joint_config().iter().any(|it| it.contains(&id.0));
+    assign(&mut voters, || membership.nodes().map(|(id, _)| NodeId(*id)).filter(is_voter));
+    assign(&mut learners, || {
+        membership.nodes().map(|(id, _)| NodeId(*id)).filter(|id| !is_voter(id))
+    });
+    let mut matched = take(&mut status.matched);
+    matched.retain(|id, _| metrics.replication.as_ref().is_some_and(|it| it.contains_key(&id.0)));
+    let replication = metrics.replication.iter().flatten();
+    matched.extend(replication.map(|(id, at)| (NodeId(*id), at.as_ref().map(|it| it.index))));
     let role = match (&metrics.running_state, metrics.state) {
         (Err(fatal), _) => GroupRole::Stopped(fatal.to_string()),
         (Ok(()), ServerState::Leader) => GroupRole::Leader,
@@ -34,20 +54,13 @@ pub(crate) fn status_of(metrics: &RaftMetrics<Types>, contacts: &Contacts) -> Gr
         (Ok(()), ServerState::Learner) => GroupRole::Learner,
         (Ok(()), ServerState::Shutdown) => GroupRole::Stopped("it was closed".to_owned()),
     };
-    let matched: BTreeMap<NodeId, Option<u64>> = metrics
-        .replication
-        .iter()
-        .flatten()
-        .map(|(id, matched)| (NodeId(*id), matched.as_ref().map(|id| id.index)))
-        .collect();
-    GroupStatus {
+    *status = GroupStatus {
         role,
         term: metrics.current_term,
         leader: known_leader(metrics.current_leader),
-        learners: node_ids(membership.non_write_voter_ids()),
+        learners,
         voters,
-        changing: membership.get_joint_config().len() > 1
-            || metrics.membership_config != metrics.committed_membership_config,
+        changing: is_changing(metrics),
         last: metrics.last_log_index,
         committed: metrics.local_committed.as_ref().map(position),
         applied: metrics.last_applied.as_ref().map(position),
@@ -55,7 +68,13 @@ pub(crate) fn status_of(metrics: &RaftMetrics<Types>, contacts: &Contacts) -> Gr
         purged: metrics.purged.as_ref().map(position),
         matched,
         quorum_acknowledged: contacts.quorum_time(metrics),
-    }
+    };
+}
+
+/// Whether the membership is joint or uncommitted.
+pub(crate) fn is_changing(metrics: &RaftMetrics<Types>) -> bool {
+    metrics.membership_config.membership().get_joint_config().len() > 1
+        || metrics.membership_config != metrics.committed_membership_config
 }
 
 /// Waits until this node leads. Returns false when the group has stopped.
@@ -94,12 +113,14 @@ pub(crate) async fn watch_group(
         let now = status.borrow().leadership();
         leadership.send_if_modified(|known| std::mem::replace(known, now) != *known);
     };
-    let mut metrics = raft.metrics();
+    let (mut metrics, mut now) = (raft.metrics(), GroupStatus::default());
     loop {
-        let (mut now, complete) = {
+        let complete = {
             let report = metrics.borrow_and_update();
-            (status_of(&report, &contacts), returns.is_due(&report))
+            update(&mut now, &report, &contacts);
+            returns.is_due(&report)
         };
+        contacts.state().follow_membership(&now);
         let stopped = matches!(now.role, GroupRole::Stopped(_));
         if complete && let Err(error) = returns.finish().await {
             // The protocol meets the same error and stops.
@@ -111,7 +132,8 @@ pub(crate) async fn watch_group(
                 now.quorum_acknowledged = now.quorum_acknowledged.max(status.quorum_acknowledged);
             }
             status.quorum_acknowledged = now.quorum_acknowledged;
-            std::mem::replace(status, now) != *status
+            std::mem::swap(status, &mut now);
+            now != *status
         });
         publish_leadership();
         if stopped {

@@ -18,7 +18,11 @@ mod faulty_log;
 #[cfg(test)]
 mod founding;
 #[cfg(test)]
+mod grants;
+#[cfg(test)]
 mod idle;
+#[cfg(test)]
+mod late_followers;
 #[cfg(test)]
 mod late_responses;
 #[cfg(test)]

@@ -273,7 +273,7 @@ impl Group {
     /// updated without a notification, so that its watchers stay idle.
     pub(crate) fn confirm_asleep(&self, node: NodeId, term: u64, sent: Stamp) {
         let contacts = &self.0.peers.contacts;
-        contacts.record(node, term, sent, true);
+        contacts.record(node, term, sent, true, None);
         let at = contacts.quorum_time(&self.0.metrics.borrow_watched());
         let Some(sender) = self.0.status_sender.upgrade() else { return };
         sender.send_if_modified(|status| {

@@ -24,9 +24,10 @@ impl fmt::Display for Position {
 }
 
 /// What this node is in a group.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum GroupRole {
     /// It receives the log and does not vote.
+    #[default]
     Learner,
     /// It votes and follows a leader.
     Follower,
@@ -48,7 +49,7 @@ pub struct Leadership {
 }
 
 /// How a group is doing on this node.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct GroupStatus {
     /// What this node is.
     pub role: GroupRole,

@@ -46,7 +46,30 @@ impl Group {
         response.vote_granted |= self.is_startup_lease(&response.vote)
             && response.vote.leader_id.term < ballot.term
             && response.last_log_id <= last;
+        if response.last_log_id > last && self.has_late_followers() {
+            self.campaign_instead(ballot, &response).await?;
+        }
         Ok(vote_answer(&response))
+    }
+
+    /// A late follower cannot win an election. If only its short log has cost it this pre-vote, this
+    /// replica campaigns now, instead of after its own timeout.
+    async fn campaign_instead(
+        &self,
+        ballot: Ballot,
+        refusal: &VoteResponse<Types>,
+    ) -> Result<(), RaftError<Types>> {
+        let inner = &*self.0;
+        let may_campaign = refusal.vote.committed
+            && self.silent_leader().is_some()
+            && !inner.returning.is_true()
+            && !inner.log.promise().is_active()
+            && !inner.log.is_leaving(refusal.vote.leader_id.term);
+        let with_own_log = VoteRequest::new(ballot.into(), refusal.last_log_id);
+        if may_campaign && inner.raft.pre_vote(with_own_log).await?.vote_granted {
+            inner.raft.trigger().elect(true).await?;
+        }
+        Ok(())
     }
 
     fn has_heard_leader(&self) -> bool {

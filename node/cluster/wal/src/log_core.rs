@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rung_proto::GroupId;
-use tokio::sync::oneshot;
 
 pub(crate) use self::batches::segment_bytes_for;
 use self::queueing::image_bytes;
@@ -42,7 +41,14 @@ const MAX_SPARES: usize = 2;
 /// The size of a segment that is made while somebody waits for it.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 
-pub(crate) type Answer = oneshot::Sender<Result<(), WalError>>;
+/// Receives the result of a write. It is called outside of the core's lock.
+pub(crate) struct Answer(pub Box<dyn FnOnce(Result<(), WalError>) + Send>);
+
+impl std::fmt::Debug for Answer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Answer")
+    }
+}
 
 /// Where an entry lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +122,7 @@ pub(crate) struct Item {
     /// The ticket of its first entry.
     ticket: u64,
     appends: bool,
-    answer: Option<Answer>,
+    pub answer: Option<Answer>,
     /// The repair of everything was reported: see [`LogCore::queue_cleared`].
     pub clears_damage: bool,
 }

@@ -21,7 +21,7 @@ use crate::config::{Driver, WalConfig};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, ReadError, WalError, is_full};
 use crate::group::{GroupState, LogEntry, Write};
-use crate::log_core::{Batch, Disposal, Found, LogCore, Rotation, Spare, Step};
+use crate::log_core::{Answer, Batch, Disposal, Found, Item, LogCore, Rotation, Spare, Step};
 use crate::recovery::{self, Recovery};
 use crate::segment;
 use crate::stats::WalStats;
@@ -126,16 +126,41 @@ impl Wal {
         writes: Vec<Write>,
     ) -> impl Future<Output = Result<(), WalError>> + Send + use<> {
         let shared = &self.handle.shared;
-        let queued = shared.with_core(|core| core.queue(group, writes));
+        let queued = shared.with_core(|core| core.queue(group, writes).map(subscribe));
         shared.wake();
         acknowledged(queued)
+    }
+
+    /// Like [`Wal::write`], but the thread that syncs calls `done`, which must not block.
+    ///
+    /// # Errors
+    /// When nothing was queued. `done` is then returned without having been called.
+    pub fn write_then<F>(
+        &self,
+        group: GroupId,
+        writes: Vec<Write>,
+        done: F,
+    ) -> Result<(), (WalError, F)>
+    where
+        F: FnOnce(Result<(), WalError>) + Send + 'static,
+    {
+        let shared = &self.handle.shared;
+        let queued = shared.with_core(|core| match core.queue(group, writes) {
+            Ok(item) => {
+                item.answer = Some(Answer(Box::new(done)));
+                Ok(())
+            }
+            Err(error) => Err((error, done)),
+        });
+        shared.wake();
+        queued
     }
 
     /// Notes that a damage which could concern any group is repaired: see
     /// [`crate::Corruption::unknown_groups`].
     pub fn clear_damage(&self) -> impl Future<Output = Result<(), WalError>> + Send + use<> {
         let shared = &self.handle.shared;
-        let queued = shared.with_core(LogCore::queue_cleared);
+        let queued = shared.with_core(|core| core.queue_cleared().map(subscribe));
         shared.wake();
         acknowledged(queued)
     }
@@ -240,6 +265,13 @@ impl Drop for Handle {
     }
 }
 
+fn subscribe(item: &mut Item) -> oneshot::Receiver<Result<(), WalError>> {
+    let (sender, receiver) = oneshot::channel();
+    // The caller may have stopped waiting.
+    item.answer = Some(Answer(Box::new(move |result| drop(sender.send(result)))));
+    receiver
+}
+
 async fn acknowledged(
     queued: Result<oneshot::Receiver<Result<(), WalError>>, WalError>,
 ) -> Result<(), WalError> {
@@ -288,9 +320,8 @@ impl Shared {
                 first
             });
         }
-        for (answer, result) in answers {
-            // Who no longer waits need not be told.
-            let _ = answer.send(result);
+        for (Answer(done), result) in answers {
+            done(result);
         }
         unneeded.into_iter().for_each(|(id, disposal)| self.dispose(id, disposal));
         result

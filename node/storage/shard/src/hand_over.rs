@@ -57,6 +57,7 @@ pub(crate) async fn hand_over(
     }
     // Nobody waits yet: it may take long.
     catch_up(group, to, CLOSE, until).await?;
+    group.prepare_transfer().await;
     let saved_by = Instant::now() + SAVE_TIMEOUT;
     let eviction = timeout_at(saved_by.into(), core.tenancy.evict()).await;
     let eviction = eviction.map_err(|_| HandOverError::TimedOut(to))?;

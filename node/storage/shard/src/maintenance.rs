@@ -13,10 +13,14 @@ use crate::job::{self, Boxed, Job, JobKind, Write, Written};
 use crate::shard::unboxed;
 use crate::{Cancel, Shard, ShardError, Verdict};
 
+/// The first format whose leaders give read grants.
+const READ_GRANTS_FORMAT: u32 = 22;
+
 impl Shard {
     /// Limits schema changes to what nodes of this cluster format can read.
     pub fn set_format(&self, format: u32) {
         self.core().format.store(format, Ordering::Relaxed);
+        self.group().allow_grants(format >= READ_GRANTS_FORMAT);
     }
 
     /// While set, transactions may block others for [`crate::Limits::migration_time`].

@@ -18,6 +18,7 @@ use crate::election_timer::SharedTimer;
 use crate::error::OpenError;
 use crate::group::{Group, GroupInner};
 use crate::log::GroupLog;
+use crate::message::Ballot;
 use crate::peer::Peers;
 use crate::quorum_loss::yield_without_quorum;
 use crate::raft_types::Types;
@@ -83,13 +84,8 @@ impl Consensus {
         .map_err(failed)?;
         let runs = replica.runs();
         let leases = self.0.leases.get().cloned();
-        // This replica may have made a promise before it was closed.
-        let followed =
-            log.ballot().filter(|it| (it.granted || log.was_dropped()) && it.node != shared.node);
-        if let Some((ballot, leases)) = followed.zip(leases.as_ref()) {
-            log.promise().extend(ballot.term, tokio::time::Instant::now() + leases.max);
-        }
-        let contacts = Arc::new(Contacts::new(leases, config.election_max()));
+        let last_ballot = log.ballot();
+        let contacts = Arc::new(Contacts::new(leases.clone(), config.election_max()));
         let peers = Peers {
             commit_delay: config.commit_delay,
             batches_commits: config.batches_commits,
@@ -120,6 +116,17 @@ impl Consensus {
         let membership =
             raft.with_raft_state(|state| state.membership_state.effective().membership().clone());
         let membership = membership.await.map_err(|error| failed(error.to_string()))?;
+        // Before it was closed, this replica may have made a promise or, as the leader, given a grant.
+        let may_have_promised = |it: &Ballot| {
+            if it.node == shared.node {
+                log.was_dropped() || membership.voter_ids().any(|voter| voter != shared.node.0)
+            } else {
+                it.granted || log.was_dropped()
+            }
+        };
+        if let Some((ballot, leases)) = last_ballot.filter(may_have_promised).zip(leases) {
+            log.promise().extend(ballot.term, tokio::time::Instant::now() + leases.max);
+        }
         let returning = Returning::new(log.was_dropped());
         let may_campaign = !returning.is_true();
         let reports = |metrics: &RaftMetrics<Types>| {
@@ -171,6 +178,7 @@ impl Consensus {
             status_sender,
             sleep,
             returning,
+            holder: Mutex::default(),
             divergence: Mutex::default(),
             stale_term: std::sync::atomic::AtomicU64::default(),
             heard: Mutex::default(),

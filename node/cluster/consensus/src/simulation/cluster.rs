@@ -69,6 +69,7 @@ pub(super) struct Cluster {
     bug: Bug,
     config: GroupConfig,
     is_adaptive: AtomicBool,
+    has_late_followers: AtomicBool,
 }
 
 pub(super) fn config() -> GroupConfig {
@@ -103,12 +104,18 @@ impl Cluster {
             bug,
             config,
             is_adaptive: AtomicBool::new(false),
+            has_late_followers: AtomicBool::new(false),
         })
     }
 
     /// Whether nodes that start from now on adapt their election timeouts.
     pub(super) fn set_adaptive(&self, is_adaptive: bool) {
         self.is_adaptive.store(is_adaptive, Ordering::Relaxed);
+    }
+
+    /// Whether nodes that start from now on serve some followers late.
+    pub(super) fn set_late_followers(&self, is_allowed: bool) {
+        self.has_late_followers.store(is_allowed, Ordering::Relaxed);
     }
 
     /// From the beginning the state machines keep their states by themselves.
@@ -205,10 +212,10 @@ impl Cluster {
             consensus.allow_sleep(self.config.heartbeat);
         }
         let started = tokio::time::Instant::now();
-        consensus.allow_leases(crate::LeaseConfig::new(self.config.heartbeat, move || {
-            started.elapsed()
-        }));
+        let leases = crate::LeaseConfig::new(self.config.heartbeat, move || started.elapsed());
         let bug = self.bug;
+        let ignores_holders = bug == Bug::AcknowledgeWithoutHolder;
+        consensus.allow_leases(crate::LeaseConfig { ignores_holders, ..leases });
         let saved = self.nodes()[&id].saved.clone();
         let state = saved.as_ref().map(|saved| saved.lock().unwrap().0.clone());
         let registers = Shared::new(Mutex::new(state.unwrap_or_default()));
@@ -219,6 +226,10 @@ impl Cluster {
         let wrap = |log| FaultyLog { log, bug };
         let opened = consensus.open_with(self.config.clone(), Box::new(machine), wrap).await;
         let group = opened.map_err(|error: OpenError| error.to_string())?;
+        group.allow_grants(true);
+        if self.has_late_followers.load(Ordering::Relaxed) {
+            group.allow_late_followers(self.ids().into_iter().collect());
+        }
         self.links.plug(id, number, consensus.clone());
         let (drops, crashed) = (Arc::default(), Arc::default());
         Ok(Life { group, registers, consensus, wal, alive, drops, crashed })

@@ -24,6 +24,8 @@ pub(super) enum Bug {
     /// A state machine that keeps its state calls durable what it has only
     /// applied. The log itself is right.
     CallAppliedDurable,
+    /// A leader commits entries that the holder of a read grant lacks. The log itself is right.
+    AcknowledgeWithoutHolder,
 }
 
 /// A log that does something wrong.

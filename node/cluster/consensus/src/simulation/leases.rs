@@ -12,7 +12,7 @@ use crate::config::GroupConfig;
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(1);
 
-fn store() -> GroupConfig {
+pub(super) fn store() -> GroupConfig {
     let heartbeat = Duration::from_millis(250);
     let (sleep_after, commit_delay) = (Some(heartbeat), Some(Duration::from_millis(40)));
     GroupConfig { heartbeat, election: (SECOND, 2 * SECOND), sleep_after, commit_delay, ..config() }
@@ -69,7 +69,7 @@ fn a_lease_ends_before_a_successor_commits() {
     }
 }
 
-fn messages(cluster: &Cluster) -> u64 {
+pub(super) fn messages(cluster: &Cluster) -> u64 {
     let lives = cluster.running();
     lives.iter().flat_map(|(_, life)| life.group.message_counts()).map(|(_, count)| count).sum()
 }

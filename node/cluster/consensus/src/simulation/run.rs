@@ -61,12 +61,18 @@ pub(super) enum Kind {
     OwnCopies,
     /// All of them, with clients that write in bursts, between which the group sleeps.
     Idle,
+    /// All of them, with few writes and a reader on each node, so that followers hold grants.
+    Reads,
 }
 
 impl Kind {
     /// How many voters the group has in the beginning.
-    fn founders(self) -> u64 {
-        if self == Kind::Drops { 1 } else { 3 }
+    fn founders(self, seed: u64) -> u64 {
+        match self {
+            Kind::Drops => 1,
+            Kind::Reads if seed % 3 == 1 => NODES,
+            _ => 3,
+        }
     }
 
     fn config(self, seed: u64) -> GroupConfig {
@@ -79,6 +85,7 @@ impl Kind {
                 batches_commits: seed.is_multiple_of(2),
                 ..config
             },
+            Kind::Reads => GroupConfig { commit_delay: Some(Duration::from_millis(40)), ..config },
             Kind::All | Kind::Crashes | Kind::OwnCopies => config,
         }
     }
@@ -101,9 +108,10 @@ pub(super) fn block_on<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
 }
 
 async fn simulate(plan: Plan) -> Outcome {
-    let founders = plan.kind.founders();
+    let founders = plan.kind.founders(plan.seed);
     let cluster = Cluster::new(plan.seed, NODES, plan.bug, plan.kind.config(plan.seed));
     cluster.set_adaptive(plan.kind == Kind::Idle);
+    cluster.set_late_followers(plan.seed % 4 != 3);
     if plan.kind == Kind::OwnCopies {
         cluster.keep_states();
     }
@@ -112,13 +120,17 @@ async fn simulate(plan: Plan) -> Outcome {
     }
     let ids = Arc::new(AtomicU64::new(1));
     let until = Instant::now() + plan.time;
-    let clients: Vec<_> = (0..CLIENTS)
+    let mut clients: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let rng = SmallRng::seed_from_u64(plan.seed.wrapping_mul(97).wrapping_add(number));
             let client = Client { cluster: Arc::clone(&cluster), ids: Arc::clone(&ids), rng };
             tokio::spawn(client.work(until, plan.kind))
         })
         .collect();
+    if plan.kind == Kind::Reads {
+        let reader = |id| tokio::spawn(read_constantly(Arc::clone(&cluster), id, until));
+        clients.extend(cluster.ids().into_iter().map(reader));
+    }
     let mut faults = Trouble {
         cluster: Arc::clone(&cluster),
         rng: SmallRng::seed_from_u64(plan.seed ^ 0x7472_6f75_626c_6531),
@@ -165,7 +177,7 @@ impl Client {
             let Some(life) = self.choose() else { continue };
             let key = self.rng.random_range(0..KEYS);
             let deadline = Duration::from_millis(self.rng.random_range(50..1500));
-            if !is_idle && self.rng.random_bool(0.6) {
+            if !is_idle && self.rng.random_bool(if kind == Kind::Reads { 0.15 } else { 0.6 }) {
                 let id = self.ids.fetch_add(1, Ordering::Relaxed);
                 write(&self.cluster, &life, Command { key, id }, deadline).await;
             } else {
@@ -212,6 +224,16 @@ async fn write(cluster: &Cluster, life: &Life, command: Command, deadline: Durat
             ledger.observed(Operation { key, kind, began, ended: None });
         }
         Err(_) => ledger.refused(id),
+    }
+}
+
+async fn read_constantly(cluster: Arc<Cluster>, id: NodeId, until: Instant) {
+    for key in (0..KEYS).cycle().take_while(|_| Instant::now() < until) {
+        if let Some(life) = cluster.life(id) {
+            // This deadline selects the leased barrier.
+            read(&cluster, &life, key, Duration::from_millis(102)).await;
+        }
+        sleep(Duration::from_millis(2)).await;
     }
 }
 
@@ -264,7 +286,7 @@ impl Trouble {
 
     async fn next(&mut self) {
         match self.kind {
-            Kind::All | Kind::OwnCopies | Kind::Idle => self.any().await,
+            Kind::All | Kind::OwnCopies | Kind::Idle | Kind::Reads => self.any().await,
             Kind::Crashes => self.crash_or_weather().await,
             Kind::Drops => self.change_or_disturb().await,
         }

@@ -71,6 +71,18 @@ fn sleeping_groups_break_no_promise() {
 }
 
 #[test]
+fn followers_with_grants_read_nothing_stale() {
+    nothing_is_found("followers_with", |seed| Plan { kind: Kind::Reads, ..plan(seed) });
+}
+
+#[test]
+fn an_acknowledgement_without_a_grant_holder_is_caught() {
+    let (seed, outcome) =
+        caught(Bug::AcknowledgeWithoutHolder, Kind::Reads).expect("no seed noticed it");
+    println!("seed {seed}: {}", outcome.violations[0]);
+}
+
+#[test]
 fn a_state_that_calls_durable_what_it_has_only_applied_is_caught() {
     let (seed, outcome) =
         caught(Bug::CallAppliedDurable, Kind::OwnCopies).expect("no seed noticed it");

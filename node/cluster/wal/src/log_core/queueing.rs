@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use rung_proto::GroupId;
-use tokio::sync::oneshot;
 
 use super::{Batch, Group, Item, LogCore, Unwritten};
 use crate::error::WalError;
@@ -12,11 +11,7 @@ use crate::record;
 
 impl LogCore {
     /// Queues writes of one group and makes them visible to readers.
-    pub fn queue(
-        &mut self,
-        group: GroupId,
-        writes: Vec<Write>,
-    ) -> Result<oneshot::Receiver<Result<(), WalError>>, WalError> {
+    pub fn queue(&mut self, group: GroupId, writes: Vec<Write>) -> Result<&mut Item, WalError> {
         self.check_open()?;
         let appends = writes.iter().any(|write| matches!(write, Write::Append { .. }));
         let bytes = self.check_sizes(&writes, appends)?;
@@ -44,7 +39,7 @@ impl LogCore {
     }
 
     /// Queues the note that a damage which could concern any group is repaired.
-    pub fn queue_cleared(&mut self) -> Result<oneshot::Receiver<Result<(), WalError>>, WalError> {
+    pub fn queue_cleared(&mut self) -> Result<&mut Item, WalError> {
         self.check_open()?;
         Ok(self.push(Item {
             group: GroupId(0),
@@ -57,12 +52,9 @@ impl LogCore {
         }))
     }
 
-    pub(super) fn push(&mut self, mut item: Item) -> oneshot::Receiver<Result<(), WalError>> {
-        let (answer, waiting) = oneshot::channel();
-        item.answer = Some(answer);
+    fn push(&mut self, item: Item) -> &mut Item {
         self.queued_bytes += item.bytes;
-        self.queue.push_back(item);
-        waiting
+        self.queue.push_back_mut(item)
     }
 
     pub(super) fn check_open(&self) -> Result<(), WalError> {

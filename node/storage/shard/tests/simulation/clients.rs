@@ -57,14 +57,22 @@ impl World {
         }
     }
 
-    /// Reads the position of every leased primary, also while the other clients are blocked.
-    pub async fn read_under_leases(self: Arc<Self>) {
+    /// Reads the position of every replica with a lease or a grant, also while the other clients are
+    /// blocked.
+    pub async fn read_under_leases(self: Arc<Self>, requests_grants: bool) {
         let mut newest = 0;
         while !self.over.load(Ordering::Relaxed) {
             let shards = self.cluster.shards();
             newest = shards.iter().map(|it| it.1.position().sequence).fold(newest, u64::max);
             for (id, shard) in shards {
-                if shard.group().is_current() && shard.position().sequence < newest {
+                let group = shard.group().clone();
+                if !group.is_current() {
+                    if requests_grants {
+                        tokio::spawn(async move {
+                            group.leased_barrier(Duration::from_millis(300)).await
+                        });
+                    }
+                } else if shard.position().sequence < newest {
                     let at = shard.position();
                     self.cluster.wrong(format!("a stale read on {id}: {at} after {newest}"));
                 }

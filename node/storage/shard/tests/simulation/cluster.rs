@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::node::{Life, Node};
 use crate::run::Bug;
 
-pub const NODES: u64 = 3;
+pub const MAX_NODES: u64 = 5;
 
 /// How a life ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +49,8 @@ impl Cluster {
     pub fn new(seed: u64, bug: Bug) -> Arc<Self> {
         let root = root();
         let wrong: Arc<Mutex<Vec<String>>> = Arc::default();
-        let nodes = (1..=NODES).map(NodeId).map(|id| {
+        let size = if seed % 5 == 4 { MAX_NODES } else { 3 };
+        let nodes = (1..=size).map(NodeId).map(|id| {
             let node = Node::new(id, root.path().join(id.0.to_string()), seed, bug);
             (id, tokio::sync::Mutex::new(node))
         });

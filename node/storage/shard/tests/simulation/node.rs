@@ -16,6 +16,7 @@ use rung_wal::disk::{Faults as LogFaults, SimDisk};
 use rung_wal::{Driver, Wal, WalConfig};
 use tokio::sync::Notify;
 
+use crate::cluster::MAX_NODES;
 use crate::run::Bug;
 use crate::snapshot_disk::SnapshotDisk;
 
@@ -117,6 +118,8 @@ impl Node {
         links.plug(self.id, self.lives, consensus.clone());
         match Shard::open(self.config(), &consensus, first).await {
             Ok(shard) => {
+                shard.group().allow_grants(true);
+                shard.group().allow_late_followers((1..=MAX_NODES).map(NodeId).collect());
                 let (alive, crashed) = (Arc::new(AtomicBool::new(true)), Arc::default());
                 Ok(Life { shard, consensus, wal, alive, crashed })
             }
@@ -134,7 +137,8 @@ impl Node {
         let started = std::time::Instant::now();
         let config = LeaseConfig::new(HEARTBEAT * 3, move || started.elapsed() * percent / 100);
         let usable_percent = if self.bug == Bug::LongLease { 400 } else { config.usable_percent };
-        LeaseConfig { max: Duration::from_millis(110), usable_percent, ..config }
+        let ignores_holders = self.bug == Bug::AcknowledgeWithoutHolder;
+        LeaseConfig { max: Duration::from_millis(110), usable_percent, ignores_holders, ..config }
     }
 
     fn config(&self) -> ShardConfig {

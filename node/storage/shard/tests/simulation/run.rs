@@ -41,12 +41,13 @@ pub enum Bug {
     SkipValidation,
     IgnoreClaims,
     LongLease,
+    AcknowledgeWithoutHolder,
 }
 
 impl Bug {
     pub fn put_into(self, faults: &mut Faults) {
         match self {
-            Bug::None | Bug::SkipLogSync | Bug::LongLease => {}
+            Bug::None | Bug::SkipLogSync | Bug::LongLease | Bug::AcknowledgeWithoutHolder => {}
             Bug::AcknowledgeBeforeQuorum => faults.acknowledge_early = true,
             Bug::SkipUndo => faults.pages.skip_undo = true,
             Bug::SkipValidation => faults.skip_validation = true,
@@ -97,7 +98,7 @@ async fn simulate(cluster: Arc<Cluster>, seed: u64, bug: Bug, time: Duration) ->
     make_tables(&cluster).await;
     let clients: Vec<_> =
         (0..CLIENTS).map(|n| tokio::spawn(Client::new(&world, seed, n).work())).collect();
-    tokio::spawn(Arc::clone(&world).read_under_leases());
+    tokio::spawn(Arc::clone(&world).read_under_leases(seed % 4 != 3));
     let rng = StdRng::seed_from_u64(seed ^ 0x7472_6f75_626c_6531);
     let mut troubles = Troubles { cluster: Arc::clone(&cluster), rng };
     let until = Instant::now() + time;

@@ -127,3 +127,8 @@ fn a_draft_that_is_kept_whatever_it_comes_to_is_caught() {
 fn a_lease_that_outlasts_the_promises_is_caught() {
     caught(Bug::LongLease);
 }
+
+#[test]
+fn an_acknowledgement_without_a_grant_holder_is_caught() {
+    caught(Bug::AcknowledgeWithoutHolder);
+}

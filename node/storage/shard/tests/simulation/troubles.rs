@@ -10,7 +10,8 @@ use rung_pages::simulation::Failure;
 use rung_proto::NodeId;
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, End, NODES};
+use crate::cluster::{Cluster, End};
+use crate::node::Life;
 
 /// Everything that goes wrong in a run, by chance.
 pub struct Troubles {
@@ -23,15 +24,19 @@ impl Troubles {
         Duration::from_millis(self.rng.random_range(5..longest_ms))
     }
 
+    fn any_node(&mut self) -> NodeId {
+        NodeId(self.rng.random_range(1..=self.cluster.ids().len() as u64))
+    }
+
     /// Half of the time the primary, if there is one.
     fn node(&mut self) -> NodeId {
         let primary = self.cluster.primary().filter(|_| self.rng.random_bool(0.5));
-        primary.map_or_else(|| NodeId(self.rng.random_range(1..=NODES)), |(id, _)| id)
+        primary.map_or_else(|| self.any_node(), |(id, _)| id)
     }
 
     pub async fn next(&mut self) {
         sleep(self.time(600)).await;
-        match self.rng.random_range(0..19) {
+        match self.rng.random_range(0..21) {
             0..4 => self.crash().await,
             4 => self.crash_all().await,
             5 | 6 => self.fail_files().await,
@@ -48,6 +53,8 @@ impl Troubles {
             14 => self.hand_over().await,
             15 => self.suspect().await,
             16 | 17 => self.reject_ports().await,
+            18 => self.delay_responses(),
+            19 => self.restart_during_grant().await,
             _ => self.replace().await,
         }
     }
@@ -142,7 +149,7 @@ impl Troubles {
     }
 
     async fn hand_over(&mut self) {
-        let to = NodeId(self.rng.random_range(1..=NODES));
+        let to = self.any_node();
         let Some((_, life)) = self.cluster.primary() else { return };
         self.cluster.note(format!("it is handed over to node {}", to.0));
         tokio::select! {
@@ -188,8 +195,40 @@ impl Troubles {
         self.mend_later();
     }
 
+    /// A follower receives the primary's responses late, with their grants, and no entries.
+    fn delay_responses(&mut self) {
+        let (node, time) = (self.any_node(), self.time(300));
+        let Some((primary, _)) = self.cluster.primary() else { return };
+        self.cluster.note(format!("responses to node {} are delayed by {time:?}", node.0));
+        self.cluster.links.buffer_responses(primary, node, tokio::time::Instant::now() + time);
+        let cluster = Arc::clone(&self.cluster);
+        tokio::spawn(async move {
+            sleep(time / 4).await;
+            cluster.links.cut(primary, node);
+        });
+        self.mend_later();
+    }
+
+    /// The primary restarts at once, and the holder of a grant does not notice its successor.
+    async fn restart_during_grant(&mut self) {
+        let Some((primary, _)) = self.cluster.primary() else { return };
+        let holds = |(id, life): &(NodeId, Life)| *id != primary && life.shard.group().is_current();
+        let Some((holder, _)) = self.cluster.running().into_iter().find(holds) else { return };
+        self.cluster.note(format!("node {} is cut off with a grant", holder.0));
+        for other in self.cluster.ids() {
+            self.cluster.links.cut(holder, other);
+            self.cluster.links.cut(other, holder);
+        }
+        self.cluster.crash(primary, End::Kill).await;
+        self.cluster.start(primary).await;
+        for (_, life) in self.cluster.running().into_iter().filter(|(id, _)| *id != holder) {
+            life.shard.group().suspect_leader(primary, true).await;
+        }
+        self.mend_later();
+    }
+
     async fn replace(&mut self) {
-        let node = NodeId(self.rng.random_range(1..=NODES));
+        let node = self.any_node();
         self.cluster.replace_copy(node, Duration::from_millis(500)).await;
     }
 }
