@@ -13,6 +13,7 @@
 //!
 //! This crate serves no clients, and does not decide where copies belong.
 
+mod activity;
 mod analyzer;
 mod ancestry;
 mod archive;

@@ -24,7 +24,11 @@ use crate::{recover, replica};
 /// The time between passes while replicas are active or unhealthy.
 pub const INTERVAL: Duration = Duration::from_millis(250);
 /// How long passes continue after the last activity. A primary reports a lost quorum within it.
-const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
+pub const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
+/// How often the positions of healthy replicas are published, unless an operation is running.
+pub const POSITION_INTERVAL: Duration = Duration::from_secs(2);
+/// Free disk space is measured early only after the log has grown by this much.
+const MEASURE_AFTER_BYTES: u64 = 1 << 20;
 /// How often every replica is reconciled, for inputs that are not urgent, such as backup progress.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a starting node waits for a current control state.
@@ -43,6 +47,7 @@ pub fn spec(storage: &Storage) -> ChildSpec {
         cx.watch(storage.external.subscribe(), || ManagerMessage::Activity);
         cx.watch(storage.backups.target(), || ManagerMessage::ReconcileAll);
         cx.watch(storage.activity.subscribe(), || ManagerMessage::Activity);
+        cx.watch(storage.progress.subscribe(), || ManagerMessage::Progress);
         cx.watch(storage.archives.subscribe(), || ManagerMessage::Activity);
         cx.watch(storage.scrubs.subscribe(), || ManagerMessage::Activity);
         cx.every(RESYNC_INTERVAL, || ManagerMessage::ReconcileAll);
@@ -65,6 +70,7 @@ enum ManagerMessage {
     /// Also wakes the replicas whose observed inputs have not changed.
     ReconcileAll,
     Activity,
+    Progress,
     SoftStateChanged,
     /// The actor has finished, because its replica was deleted or is no longer wanted.
     ReplicaExited(GroupId),
@@ -132,6 +138,13 @@ impl Actor for Manager {
                 if !concerns_stores(&before, &Observed::now(&self.storage.host)) {
                     return Ok(());
                 }
+            }
+            ManagerMessage::Progress => {
+                let state = self.storage.host.control.state();
+                let is_awaited = state.operations.values().any(|it| !it.state.is_finished());
+                let period = if is_awaited { INTERVAL } else { POSITION_INTERVAL };
+                self.next_pass.set_at_most(period.saturating_sub(self.last_pass.elapsed()));
+                return Ok(());
             }
             ManagerMessage::Activity => {
                 self.last_activity = Instant::now();
@@ -253,16 +266,21 @@ impl Manager {
 }
 
 async fn watch_free_space(storage: Storage) {
-    let mut activity = storage.activity.subscribe();
+    let mut progress = storage.progress.subscribe();
+    let written = || storage.host.consensus.wal().stats().written_bytes;
     loop {
-        let has_replicas = !storage.replicas.borrow().is_empty();
-        if !(has_replicas && storage.keep_room().await) {
-            // Replicated stores need the measurement only to trim their logs, which writes extend.
-            tokio::select! {
-                _ = activity.changed() => {}
-                () = rung_sched::tick(RESYNC_INTERVAL) => continue,
-            }
+        let (has_replicas, measured) = (!storage.replicas.borrow().is_empty(), written());
+        if has_replicas && storage.keep_room().await {
+            rung_sched::tick(INTERVAL).await;
+            continue;
         }
-        rung_sched::tick(INTERVAL).await;
+        // Replicated stores need the measurement only to trim their logs, which writes extend.
+        let grown = async {
+            while progress.changed().await.is_ok() && written() < measured + MEASURE_AFTER_BYTES {}
+        };
+        tokio::select! {
+            () = grown => {}
+            () = rung_sched::tick(RESYNC_INTERVAL) => {}
+        }
     }
 }

@@ -2,17 +2,19 @@
 //! members of the group while it is the primary, and supervises its archiver, uploader,
 //! scrubber and compactor.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use rung_api::ArchiveSetting;
-use rung_consensus::GroupStatus;
+use rung_control_plane::State;
+use rung_control_plane::queries::databases::copies;
 use rung_control_plane::queries::lifecycle;
 use rung_control_plane::queries::storage::needs_replica;
-use rung_control_plane::state::StoreKind;
-use rung_proto::Failure;
+use rung_control_plane::state::{ShardRecord, StoreKind};
 use rung_proto::run::RunKind;
+use rung_proto::{Failure, NodeId};
 use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
 use rung_shard::{CopyState, Shard};
 use tokio::sync::watch;
@@ -26,7 +28,7 @@ use crate::offsite::ReplicaBackup;
 use crate::reconcile::{Observed, Placement, placement, shard_of, switched};
 use crate::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::work::Uninterrupted;
-use crate::{archive, compactor, group, move_fence, recover, scrub};
+use crate::{activity, archive, compactor, group, move_fence, recover, scrub};
 
 /// A recovery may be copying the whole database, and no successor may start before it has ended.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -148,6 +150,8 @@ impl Actor for ReplicaActor {
             let wanted = shard_of(&self.record, &now.state);
             let rate = wanted.and_then(|it| lifecycle::copy_rate(it, &now.state, &now.view));
             open.shard.group().limit_copy_rate(rate);
+            let late = wanted.map(|it| late_followers(it, self.storage.host.id, &now.state));
+            open.shard.group().allow_late_followers(late.unwrap_or_default());
             open.maintain_sql(&self.storage, &self.record, &now, cx);
             open.change_members(&self.storage, &self.record, &now, cx);
             open.follow_archive_setting(&self.storage, &self.record, &now, cx);
@@ -263,21 +267,13 @@ impl Operation {
     }
 }
 
-/// Signals any change of a group except heartbeats, at most once per interval.
-async fn report_activity(
-    mut status: watch::Receiver<GroupStatus>,
-    signals: [watch::Sender<()>; 2],
-) {
-    let mut reported = None;
-    status.mark_changed();
-    while status.changed().await.is_ok() {
-        let current = Some(GroupStatus { quorum_acknowledged: None, ..status.borrow().clone() });
-        if current != reported {
-            reported = current;
-            signals.iter().for_each(|signal| signal.send_replace(()));
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
+/// The replicas that may receive entries late. A loss of the data center must cost the others no
+/// more writes, and a witness must not have the longest log, because it can serve no client.
+fn late_followers(shard: &ShardRecord, me: NodeId, state: &State) -> BTreeSet<NodeId> {
+    let dc = |node: &NodeId| state.nodes.get(node).map(|it| &it.dc);
+    let mut replicas = copies(shard, state);
+    replicas.retain(|node| shard.witness.is_none() && dc(node) == dc(&me));
+    replicas
 }
 
 impl OpenShard {
@@ -287,8 +283,7 @@ impl OpenShard {
         wake: &watch::Sender<()>,
         cx: &Context<ReplicaMessage>,
     ) -> Self {
-        let activity =
-            report_activity(shard.group().status(), [wake.clone(), storage.activity.clone()]);
+        let activity = activity::report(storage.clone(), shard.group().status(), wake.clone());
         let (mut state, replicas) = (shard.state(), storage.replicas.clone());
         // Clients find a new primary through the manager, so this never waits for the actor.
         let role_changes = rung_runtime::spawn(async move {

@@ -79,8 +79,10 @@ pub struct Storage {
     pub backups: Backups,
     /// Also marked as changed when a replica changes its role.
     pub(crate) replicas: ByGroup<LocalReplica>,
-    /// Marked as changed while the log or the members of any local group change.
+    /// Marked as changed when the role, members or health of any local group change.
     pub(crate) activity: watch::Sender<()>,
+    /// Marked as changed while the positions of any local group change.
+    pub(crate) progress: watch::Sender<()>,
     /// Whether `replicas` includes those that were on disk when the node started.
     pub(crate) is_loaded: watch::Sender<bool>,
     pub(crate) directories: Arc<Directories>,
@@ -102,6 +104,7 @@ impl Storage {
             backups: backups.clone(),
             replicas: ByGroup::default(),
             activity: watch::Sender::default(),
+            progress: watch::Sender::default(),
             is_loaded: watch::Sender::new(false),
             directories: Arc::default(),
             archives: ByGroup::default(),

@@ -26,8 +26,8 @@ const ALONE: Duration = Duration::from_secs(2);
 pub struct Told {
     copies: Vec<CopyStatus>,
     at: Option<Instant>,
-    /// When each replica last had all that its primary had told.
-    complete: BTreeMap<GroupId, Instant>,
+    /// Since when each replica that was once complete lacks what its primary has reported.
+    behind_since: BTreeMap<GroupId, Option<Instant>>,
     /// The position that each new replica must reach before it serves.
     initial_targets: BTreeMap<GroupId, u64>,
 }
@@ -69,18 +69,19 @@ impl Told {
         }
     }
 
-    /// How long ago a replica last had everything, as far as it was told.
+    /// For how long a replica has lacked commits that its primary has reported.
     fn measure_lag(&mut self, copy: &mut CopyStatus, view: &View) {
         if copy.kind == CopyKind::Primary {
             return;
         }
         let Some((_, primary)) = view.primary(copy.group) else { return };
-        let now = Instant::now();
         if copy.sequence >= primary.sequence {
-            self.complete.insert(copy.group, now);
+            self.behind_since.insert(copy.group, None);
+            copy.lag_ms = Some(0);
+        } else if let Some(since) = self.behind_since.get_mut(&copy.group) {
+            let lag = since.get_or_insert_with(Instant::now).elapsed().as_millis();
+            copy.lag_ms = Some(u64::try_from(lag).unwrap_or(u64::MAX).max(1));
         }
-        let since = self.complete.get(&copy.group).map(|at| now.duration_since(*at).as_millis());
-        copy.lag_ms = since.map(|ms| u64::try_from(ms).unwrap_or(u64::MAX));
     }
 }
 
