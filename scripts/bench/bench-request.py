@@ -7,7 +7,8 @@ The app, site-load, has the request mix of docs/how-to/plan-capacity.md without 
 stacks have no store for. Idle time and PostgreSQL's servers count, but the app's own CPU time and memory
 do not. The contenders take turns, and the others are idle meanwhile. The primaries and the cache
 are on n1. With the rate `writes`, each request is one write of the mix, so that commits share syncs.
-Those are counted on the whole machine. Needs root, and TMPDIR on a real disk.
+Those are counted on the whole machine; the counts for each request are those of the servers.
+Needs root, and TMPDIR on a real disk.
 """
 
 import argparse
@@ -21,10 +22,13 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
+from counts import SYSTEM_CALLS, allocation_probes, count
 from harness import BIN, cluster, record, require
 from one_site import (
     ROWS_PER_MIB,
@@ -109,21 +113,38 @@ class Sample:
         return sum(self.costs.values())
 
 
-def measure(it: Contender, load: str, seconds: int) -> Sample:
+@contextlib.contextmanager
+def visited(it: Contender, load: str) -> Iterator[BinaryIO]:
+    """Applies a load, and yields the latencies of the requests that finish from then on."""
     with tempfile.NamedTemporaryFile() as output, open(output.name, "rb") as latencies:
         visitors = subprocess.Popen([SITE_LOAD, "visit", load, *it.balancers], stdout=output)
         try:
             time.sleep(WARMUP_SECONDS)
-            with count_switches(it.processes()) as switches:
-                latencies.read()
-                start, before = time.monotonic(), it.cpu()
-                counts = subprocess.check_output([*COUNT_SYNCS.split(), str(seconds)], text=True)
-                times, elapsed, used = sorted(map(float, latencies)), time.monotonic() - start, it.cpu()
-            if visitors.poll() is not None or not times:
-                sys.exit(f"{it.name}: a request failed, or none finished")
+            latencies.read()
+            yield latencies
+            if visitors.poll() is not None:
+                sys.exit(f"{it.name}: a request failed")
         finally:
             visitors.kill()
             visitors.wait()
+
+
+def count_per_request(it: Contender, events: dict[str, list[str]], seconds: int) -> dict[str, float]:
+    """Counts events of the saturated servers."""
+    with visited(it, "inf") as latencies:
+        start, rates = time.monotonic(), count(it.processes(), events, seconds)
+        requests = len(latencies.readlines()) / (time.monotonic() - start)
+    return {name: rate / requests for name, rate in rates.items()}
+
+
+def measure(it: Contender, load: str, seconds: int) -> Sample:
+    with visited(it, load) as latencies, count_switches(it.processes()) as switches:
+        latencies.read()
+        start, before = time.monotonic(), it.cpu()
+        counts = subprocess.check_output([*COUNT_SYNCS.split(), str(seconds)], text=True)
+        times, elapsed, used = sorted(map(float, latencies)), time.monotonic() - start, it.cpu()
+    if not times:
+        sys.exit(f"{it.name}: no request finished")
     used.subtract(before)
     costs = {key: ns / 1e6 / len(times) for key, ns in used.items()}
     syncs = sum(int(line.split(",")[0]) for line in counts.splitlines()) / seconds
@@ -208,6 +229,12 @@ def main() -> None:
                 record_engines(f"{load}: SQL writes per second", contenders, [it * SQL_SHARE for it in writes], is_cost=False)
                 record_engines(f"{load}: syncs per write", contenders, syncs)
             compare_builds(options.engines, options.bin, samples)
+        print("counts for each saturated request:", flush=True)
+        for it in contenders:
+            counts = count_per_request(it, SYSTEM_CALLS, options.seconds)
+            with allocation_probes() as allocations:
+                counts |= count_per_request(it, allocations, options.seconds)
+            print(f"  {it.name}:", ", ".join(f"{value:.{2 if value < 20 else 0}f} {name}" for name, value in counts.items()))
         # Long after startup, and long enough to include the servers' periodic work in proportion.
         time.sleep(SETTLE_SECONDS)
         before = [it.cpu() for it in contenders]
