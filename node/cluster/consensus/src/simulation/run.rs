@@ -297,7 +297,14 @@ impl Trouble {
         match self.rng.random_range(0..8) {
             0 | 1 => self.bad_weather(),
             // A power cut takes many at once.
-            2 => (0..NODES).for_each(|_| self.crash(400)),
+            2 => {
+                // Nodes that have just restarted wait out their promises, and have nothing to lose yet.
+                let until = Instant::now() + Duration::from_secs(1);
+                while self.cluster.leader().is_none() && Instant::now() < until {
+                    sleep(self.time(100)).await;
+                }
+                (0..NODES).for_each(|_| self.crash(400));
+            }
             _ => self.crash(400),
         }
     }
