@@ -2,6 +2,7 @@
 //!
 //! Which there are is known by `rung_sql::settings`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +39,12 @@ impl Freshness {
     }
 
     fn parse(text: &str) -> Option<Freshness> {
-        let text = text.trim().to_ascii_lowercase();
-        match text.as_str() {
+        // Every read parses the level, which is usually in lowercase already.
+        let mut text = Cow::from(text.trim());
+        if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            text.to_mut().make_ascii_lowercase();
+        }
+        match &*text {
             "any" => Some(Freshness::Any),
             "session" => Some(Freshness::Session),
             "prefer-current" => Some(Freshness::PreferCurrent),

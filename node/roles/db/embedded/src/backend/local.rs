@@ -113,14 +113,23 @@ impl LocalSession {
             self.shard.read_barrier(level_on_primary(call), bounds.left()).await?;
         }
         match operation {
+            Operation::Read { call, level } => self.read(call, self.level(level)?, bounds).await,
+            // Their futures have kilobytes, which every read would have to allocate and copy.
+            other => Box::pin(self.dispatch_boxed(other, bounds)).await,
+        }
+    }
+
+    async fn dispatch_boxed(
+        &mut self,
+        operation: Operation,
+        bounds: &Bounds,
+    ) -> Result<Answer, Failure> {
+        match operation {
             Operation::Describe { call, level } => {
                 let level = self.level(level)?;
                 self.describe(call, level, bounds).await
             }
-            Operation::Read { call, level } => {
-                let level = self.level(level)?;
-                self.read(call, level, bounds).await
-            }
+            Operation::Read { .. } => unreachable!("the caller executes reads"),
             Operation::Write(call) => self.write(call, bounds).await,
             Operation::Alone(call) => self.alone(call, bounds).await,
             Operation::Run { call, open } => {

@@ -232,7 +232,7 @@ impl Backend {
             return Ok(answer);
         }
         if let Some(fallback) = fallback
-            && (is_outage || self.finds_no_primary(&operation, began, bounds).await?)
+            && (is_outage || Box::pin(self.finds_no_primary(&operation, began, bounds)).await?)
         {
             let local = self.shard(|it| it.local.clone())?.zip(self.mark.get());
             if let Some((shard, seen)) = local {
@@ -421,7 +421,7 @@ impl Backend {
         let is_of_locks = matches!(operation, Operation::Lock { .. } | Operation::EndLocks);
         let done = match place {
             Place::Here => self.here(operation, bounds).await,
-            Place::At(node) => self.over_link(node, operation, bounds).await,
+            Place::At(node) => Box::pin(self.over_link(node, operation, bounds)).await,
         };
         let (is_open, life) = match (place, &self.local) {
             (Place::Here, None) => (false, None),

@@ -41,7 +41,7 @@ impl Session {
             Err(error) => {
                 self.ended(statement, began, None);
                 self.record_error(statement.text(), error);
-                self.fail().await;
+                Box::pin(self.fail()).await;
             }
         }
         done
@@ -119,7 +119,7 @@ impl Session {
         surroundings: Surroundings,
     ) -> Result<Outcome, SqlError> {
         if let Kind::Control(control) = statement.kind() {
-            return self.control(control).await;
+            return Box::pin(self.control(control)).await;
         }
         if self.transaction.phase == Phase::Failed {
             return Err(failed());
@@ -144,7 +144,7 @@ impl Session {
                     AdvisoryUse::Frees if self.backend.lock_life().is_none() => {
                         self.read(call).await?
                     }
-                    _ => self.lock(call).await?,
+                    _ => Box::pin(self.lock(call)).await?,
                 };
                 self.finished(answer)
             }
@@ -153,8 +153,8 @@ impl Session {
                 let answer = self.write(self.call(statement, arguments)).await?;
                 self.finished(answer)
             }
-            Kind::Vacuum => self.vacuum(statement, arguments).await,
-            Kind::Copy(command) => self.copy(statement, command, arguments).await,
+            Kind::Vacuum => Box::pin(self.vacuum(statement, arguments)).await,
+            Kind::Copy(command) => Box::pin(self.copy(statement, command, arguments)).await,
         }
     }
 

@@ -23,7 +23,7 @@ const LARGE: usize = 1024 * 1024;
 /// What is copied from a result to the output at once.
 const PIECE: usize = 32 * 1024;
 /// The output buffer is freed between queries, and would otherwise regrow in several steps.
-const SHORT_RESPONSE: usize = 512;
+const SHORT_RESPONSE: usize = 2048;
 
 /// Begins a session, and returns it with its greeting.
 ///

@@ -205,7 +205,8 @@ impl Connection {
             Ok(portal) => {
                 let arguments = Arguments {
                     types: portal.prepared.types.clone(),
-                    parameters: portal.parameters.clone(),
+                    // A portal runs once.
+                    parameters: std::mem::take(&mut portal.parameters),
                     formats: portal.formats.clone(),
                 };
                 let prepared = portal.prepared.clone();
@@ -229,21 +230,21 @@ impl Connection {
             Outcome::Empty => encode::empty_query(&mut self.wire.output),
             Outcome::Done { tag } => self.complete(&tag),
             Outcome::Rows { rows, tag } if max_rows == 0 => {
-                if let Ok(portal) = self.session.portal(name) {
-                    portal.tag.clone_from(&tag);
-                }
                 self.complete_rows(&rows, &tag).await?;
+                self.keep(name, Progress::Done, tag);
             }
             Outcome::Rows { rows, tag } => {
                 self.give(name, RowCursor::new(rows), tag, max_rows).await?;
             }
             Outcome::CopyOut { rows, tag, binary, columns } => {
-                self.copy_out(&rows, &tag, binary, columns).await?;
+                Box::pin(self.copy_out(&rows, &tag, binary, columns)).await?;
             }
-            Outcome::CopyIn { binary, columns } => match self.copy_in(binary, columns).await? {
-                Ok(tag) => self.complete(&tag),
-                Err(error) => self.refuse(&error).await?,
-            },
+            Outcome::CopyIn { binary, columns } => {
+                match Box::pin(self.copy_in(binary, columns)).await? {
+                    Ok(tag) => self.complete(&tag),
+                    Err(error) => self.refuse(&error).await?,
+                }
+            }
         }
         Ok(())
     }
