@@ -6,6 +6,7 @@
 //! simulations and library tests are not influenced by the load of the machine.
 
 mod backoff;
+mod batching;
 mod cgroup;
 mod delay;
 mod monitor;
@@ -16,6 +17,7 @@ mod ticks;
 mod timers;
 
 pub use backoff::Backoff;
+pub use batching::count_request;
 pub use cgroup::unified_cgroup;
 pub use delay::{DelayEstimate, MAX_ALLOWANCE};
 pub use monitor::{allowance, monitor, scheduling_delay, stretch};

@@ -1,6 +1,5 @@
 //! The first stage: accepts connections, reads their requests, and passes each to `route`.
 
-mod batching;
 mod http1_front;
 mod http2_front;
 mod proxy;

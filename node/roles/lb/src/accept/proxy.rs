@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use rung_proto::outcome::Outcome;
 
-use crate::accept::batching;
 use crate::client::Client;
 use crate::protocol::custom_pages::{self, CustomPage};
 use crate::protocol::error_page::{ErrorPage, PageStyle, prefers_json};
@@ -37,7 +36,7 @@ pub(crate) async fn serve(
     request: &RequestHead,
 ) -> Served {
     let started = Instant::now();
-    batching::count_request(started);
+    rung_sched::count_request(started);
     let shared = &worker.shared;
     let _active = Counted::new(&shared.active);
     let id = RequestId::of(request, &mut session.random);

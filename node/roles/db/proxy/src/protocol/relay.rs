@@ -216,7 +216,7 @@ impl Relay {
             said.reserve(PIECE);
             match client.read_buf(said).await {
                 Ok(0) | Err(_) => return End::Client,
-                Ok(_) => {}
+                Ok(_) => rung_sched::count_request(std::time::Instant::now()),
             }
         }
     }

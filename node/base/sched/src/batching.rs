@@ -20,7 +20,7 @@ thread_local! {
 }
 
 /// Counts a request of the calling thread, and sets the thread's policy at the end of a window.
-pub(crate) fn count_request(now: Instant) {
+pub fn count_request(now: Instant) {
     let (start, requests) = RATE.get();
     let elapsed = now.saturating_duration_since(start);
     if elapsed < WINDOW {
