@@ -7,12 +7,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::delay::{DelayEstimate, allowance_for};
+use crate::saturation::Saturation;
 use crate::threads::enter_core;
 
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
 const SAMPLES_PER_RUN_QUEUE: u32 = 5;
 /// The approximate time for which the kernel lets each runnable thread run.
-const TIME_SLICE: Duration = Duration::from_millis(3);
+pub(crate) const TIME_SLICE: Duration = Duration::from_millis(3);
 /// Runnable threads per CPU that long timeouts tolerate unchanged.
 const TOLERATED_RUN_QUEUE: u32 = 8;
 const MAX_STRETCH: u32 = 4;
@@ -48,6 +49,7 @@ fn stretch_for(timeout: Duration, run_queue: u32) -> Duration {
 pub async fn monitor() {
     let cpus = count_cpus(&fs::read_to_string("/proc/stat").unwrap_or_default());
     let (started, mut estimate, mut run_queue) = (Instant::now(), DelayEstimate::default(), 0);
+    let mut saturation = Saturation::new();
     crate::ticks::ORIGIN.get_or_init(|| started);
     loop {
         for _ in 0..SAMPLES_PER_RUN_QUEUE {
@@ -65,6 +67,7 @@ pub async fn monitor() {
         let runnable = fs::read_to_string("/proc/loadavg").ok().and_then(|it| runnable(&it));
         run_queue = (run_queue + runnable.unwrap_or(0) / cpus) / 2;
         RUN_QUEUE.store(run_queue, Ordering::Relaxed);
+        saturation.sample(runnable.unwrap_or(0), cpus);
     }
 }
 

@@ -127,8 +127,11 @@ impl Desk {
     }
 
     /// Whether what is committed now does best to wait for what is committed next: by those
-    /// who are under way, or because the log is busy.
+    /// who are under way, or because the log or the machine is busy.
     pub fn defers(&mut self, others: Option<Instant>, limits: &Limits) -> bool {
+        let (overlaps, is_first) =
+            (!self.in_flight.is_empty(), self.in_flight.deferred().is_none());
+        self.gathering.count(overlaps, is_first, || rung_sched::saturation_tick().map(Into::into));
         let others = others.is_some() && self.may_gather();
         let gathers = match self.in_flight.deferred() {
             None => self.gathering.begins(others),
@@ -136,12 +139,16 @@ impl Desk {
                 self.gathering.is_on() && others && first.since.elapsed() < limits.gather
             }
         };
-        gathers || self.is_log_busy(limits)
+        gathers || self.is_log_busy(limits) || self.tick().is_some_and(|at| Instant::now() < at)
     }
 
     /// Whether nothing waits for all that was executed to be settled.
     fn may_gather(&self) -> bool {
         self.paused.is_none() && self.checkpoint == CheckpointNeed::No
+    }
+
+    fn tick(&self) -> Option<Instant> {
+        self.gathering.tick().filter(|_| self.may_gather())
     }
 
     fn is_log_busy(&self, limits: &Limits) -> bool {
@@ -152,6 +159,9 @@ impl Desk {
     /// until then.
     pub fn due(&self, others: Option<Instant>, limits: &Limits) -> Option<Instant> {
         let since = self.in_flight.deferred()?.since;
+        if let Some(tick) = self.tick() {
+            return Some(tick);
+        }
         if self.is_log_busy(limits) {
             return Some(since + limits.defer);
         }

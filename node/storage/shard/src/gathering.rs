@@ -48,6 +48,11 @@ impl UnderWay {
 /// After so many waits in vain, one commit in 64 waits.
 const MOST_VAIN: u32 = 6;
 
+/// A commit that overlaps with another earns this much credit, and any other spends one. A serial
+/// writer, such as a migration, therefore never waits for a tick.
+const OVERLAP_CREDIT: u32 = 4;
+const MAX_CREDIT: u32 = 16;
+
 /// What a shard's commits wait for.
 #[derive(Default)]
 pub(crate) struct Gathering {
@@ -56,6 +61,10 @@ pub(crate) struct Gathering {
     vain: u32,
     /// So many commits do not wait, after that.
     skipped: u32,
+    /// Until when commits wait on a saturated machine, where all stores then share their messages
+    /// and syncs.
+    tick: Option<Instant>,
+    credit: u32,
 }
 
 impl Gathering {
@@ -74,9 +83,31 @@ impl Gathering {
         self.is_on
     }
 
+    pub fn tick(&self) -> Option<Instant> {
+        self.tick
+    }
+
+    /// Counts a commit. If it is the first of an entry, and the shard has concurrent writers, the
+    /// entry waits for `next_tick`.
+    pub fn count(
+        &mut self,
+        overlaps: bool,
+        is_first: bool,
+        next_tick: impl FnOnce() -> Option<Instant>,
+    ) {
+        self.credit = if overlaps {
+            (self.credit + OVERLAP_CREDIT).min(MAX_CREDIT)
+        } else {
+            self.credit.saturating_sub(1)
+        };
+        if is_first {
+            self.tick = (self.credit > 0).then(next_tick).flatten();
+        }
+    }
+
     /// Somebody waits to see it settled.
     pub fn stops(&mut self) {
-        self.is_on = false;
+        (self.is_on, self.tick) = (false, None);
     }
 
     /// It became an entry, with what others have committed meanwhile or alone.
@@ -133,6 +164,17 @@ mod tests {
         let later = (0..64).filter(|_| waits(&mut gathering, 1, false) == 1).count();
         assert!((1..=64).contains(&later));
         assert_eq!(waits(&mut gathering, 100, false), 100);
+    }
+
+    #[test]
+    fn only_concurrent_writers_wait_for_a_tick() {
+        let (mut gathering, tick) = (Gathering::default(), Some(Instant::now()));
+        let mut waits = |overlaps| {
+            gathering.count(overlaps, true, || tick);
+            gathering.tick().is_some()
+        };
+        assert!(!waits(false) && waits(true));
+        assert_eq!((0..100).filter(|_| waits(false)).count(), 3);
     }
 
     #[test]
