@@ -209,7 +209,7 @@ def main() -> None:
             pids = [node.process.pid for node in rung.nodes]
             contenders.append(Contender(f"{binaries}, {engine}", balancers(rung), pids, False))
         for name in options.stacks:
-            addresses, pids = cleanup.enter_context(stack(rows, replicated=name == "replicated"))
+            addresses, pids, _ = cleanup.enter_context(stack(rows, replicated=name == "replicated"))
             contenders.append(Contender(f"{name} stack", addresses, pids, True))
         for it in contenders:
             measure(it, "inf", 1)

@@ -144,8 +144,8 @@ def verify(first: str, postgres: Any, rabbitmq: Any) -> None:
 
 
 @contextlib.contextmanager
-def stack(rows: int, replicated: bool) -> Iterator[tuple[list[str], list[int]]]:
-    """Yields the addresses of nginx, and the processes of all servers except the app."""
+def stack(rows: int, replicated: bool) -> Iterator[tuple[list[str], list[int], list[dict[str, str]]]]:
+    """Yields the addresses of nginx, the processes of all servers except the app, and the variables of each instance."""
     with contextlib.ExitStack() as cleanup:
         network = cleanup.enter_context(lease_network()).getsockname()[0].removesuffix(".1")
         hosts = [f"{network}.{number}" for number in (11, 12, 13)]
@@ -180,6 +180,7 @@ def stack(rows: int, replicated: bool) -> Iterator[tuple[list[str], list[int]]]:
             (home / "conf").write_text(template.format(host=host, first=first, home=home, pem=pem, **values))
             servers.start(command.format(home / "conf").split())
 
+        instances = []
         redis = REDIS + REDIS_TLS * replicated
         start("redis-server {}", first, redis, port=6380)
         for host in hosts[: 2 + replicated]:
@@ -209,6 +210,7 @@ def stack(rows: int, replicated: bool) -> Iterator[tuple[list[str], list[int]]]:
                 "QUEUE_URL": f"amqp://guest:guest@127.0.0.1:{rabbitmq.environments[number * replicated]['RABBITMQ_NODE_PORT']}/%2f",
             }
             apps.start([str(SITE_LOAD), "app"], variables)
+            instances.append(variables)
         wait_for("the servers", lambda: all(is_listening(first, it) for it in (6380, 6381, 6432, 8000, 8080)))
         with pika.BlockingConnection(pika.URLParameters(rabbitmq.url)) as connection:
             connection.channel().queue_declare("jobs", durable=True, arguments={"x-queue-type": "quorum"})
@@ -218,4 +220,4 @@ def stack(rows: int, replicated: bool) -> Iterator[tuple[list[str], list[int]]]:
             db.execute(TABLE)
             fill(db, rows)
             db.execute("VACUUM ANALYZE")
-        yield balancers, [it.pid for it in postgres.servers + rabbitmq.processes + servers.processes]
+        yield balancers, [it.pid for it in postgres.servers + rabbitmq.processes + servers.processes], instances
