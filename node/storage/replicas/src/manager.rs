@@ -266,21 +266,23 @@ impl Manager {
 }
 
 async fn watch_free_space(storage: Storage) {
-    let mut progress = storage.progress.subscribe();
+    let (mut activity, mut progress) = (storage.activity.subscribe(), storage.progress.subscribe());
     let written = || storage.host.consensus.wal().stats().written_bytes;
     loop {
         let (has_replicas, measured) = (!storage.replicas.borrow().is_empty(), written());
-        if has_replicas && storage.keep_room().await {
-            rung_sched::tick(INTERVAL).await;
-            continue;
+        if !(has_replicas && storage.keep_room().await) {
+            // Replicated stores need the measurement only to trim their logs, which writes extend.
+            let grown = async {
+                while progress.changed().await.is_ok() && written() < measured + MEASURE_AFTER_BYTES
+                {
+                }
+            };
+            tokio::select! {
+                _ = activity.changed() => {}
+                () = grown => {}
+                () = rung_sched::tick(RESYNC_INTERVAL) => continue,
+            }
         }
-        // Replicated stores need the measurement only to trim their logs, which writes extend.
-        let grown = async {
-            while progress.changed().await.is_ok() && written() < measured + MEASURE_AFTER_BYTES {}
-        };
-        tokio::select! {
-            () = grown => {}
-            () = rung_sched::tick(RESYNC_INTERVAL) => {}
-        }
+        rung_sched::tick(INTERVAL).await;
     }
 }

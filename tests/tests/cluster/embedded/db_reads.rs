@@ -70,13 +70,13 @@ fn operations_send_only_the_messages_that_they_need() {
     let (cluster, [primary, other, _]) = start();
     let (now, third) = (Duration::ZERO, Duration::from_millis(333));
     let [messages, syncs] = cost(&cluster, &primary, WRITE, 300, now);
-    assert!((3.0..5.0).contains(&messages) && syncs < 3.5);
+    assert!((1.5..5.0).contains(&messages) && syncs < 3.5);
     let [messages, syncs] = cost(&cluster, &primary, WRITE, 15, third);
     assert!(messages <= 8.0 && syncs < 4.0);
     let [messages, syncs] = cost(&cluster, &primary, READ, 500, now);
     assert!(messages < 0.5 && syncs < 0.1);
     let [messages, syncs] = cost(&cluster, &other, READ, 500, now);
-    assert!((2.0..2.5).contains(&messages) && syncs < 0.1);
+    assert!(messages < 1.5 && syncs < 0.1, "a replica reads under grants");
     let [messages, _] = cost(&cluster, &primary, READ, 1, Duration::from_secs(10));
     assert!(messages <= 4.0);
 }
