@@ -50,8 +50,8 @@ impl LeaderRequests {
     }
 
     fn successor(&self, credential: &str, old: Option<&str>) -> Result<String, Failure> {
-        let id: u64 = rand::random();
-        let password = access::password(&self.key()?, &format!("{credential}#{id:016x}"));
+        let id = format!("#{:016x}", rand::random::<u64>());
+        let password = access::password(&self.key()?, &format!("{credential}{id}"));
         let verifier = match old.map(str::parse::<ScramVerifier>) {
             Some(Ok(old)) => old.successor(&password),
             _ => ScramVerifier::new(&password),
