@@ -267,7 +267,7 @@ fn an_upgrade_moves_and_drops_nothing() {
     let mut world = Cluster::in_format(14, 1, 7, 3);
     let pin = |node| Command::SetPin { node: NodeId(node), role: DB, pin: Some(Pin::Include) };
     world.apply((1..=4).map(pin).chain(Cluster::store("shop", StoreKind::Database, 3)).collect());
-    let change = DatabaseCommand::SetReplicaCount { count: Some(4) };
+    let change = crate::state::command::DatabaseCommand::SetReplicaCount { count: Some(4) };
     world.apply(vec![Command::Database { database: "shop".into(), change }]);
     world.converge();
     let before = world.groups.clone();
