@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-import pika
+import pika  # type: ignore[import-untyped]
 import psycopg
 import redis
 from harness import BIN, cluster, require

@@ -264,7 +264,7 @@ fn busy_primaries_leave_a_cut_link() {
 
 #[test]
 fn an_upgrade_moves_and_drops_nothing() {
-    let mut world = Cluster::in_format(14, 1, 7, 3);
+    let mut world = Cluster::in_format(14, 1, 4, 3);
     let pin = |node| Command::SetPin { node: NodeId(node), role: DB, pin: Some(Pin::Include) };
     world.apply((1..=4).map(pin).chain(Cluster::store("shop", StoreKind::Database, 3)).collect());
     let change = crate::state::command::DatabaseCommand::SetReplicaCount { count: Some(4) };
@@ -275,6 +275,7 @@ fn an_upgrade_moves_and_drops_nothing() {
     let shop = world.machine.state.databases.get_mut("shop").unwrap();
     shop.replica_count = None;
     shop.shards.values_mut().for_each(|shard| shard.placement = Default::default());
+    world.grow(7, 3);
     world.nodes.values_mut().for_each(|node| node.format = FORMAT);
     world.apply(vec![Command::SetFormat { format: FORMAT }]);
     world.converge();

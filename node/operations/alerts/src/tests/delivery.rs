@@ -15,7 +15,8 @@ fn notification(stage: Delivered) -> Notification {
     world.run(30);
     world.set(3, NodeState::Alive);
     world.run(15);
-    let mut alert = world.state().alerts.values().next().unwrap().clone();
+    let mut alerts = world.state().alerts.values();
+    let mut alert = alerts.find(|it| it.rule == rung_api::AlertRule::NodeDown).unwrap().clone();
     alert.id = "1f".to_owned();
     alert.subject = "<!here>\r\nBcc: x@y.test".to_owned();
     alert.summary = ".\r\n.\r\nQUIT".to_owned();

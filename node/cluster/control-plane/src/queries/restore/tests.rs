@@ -318,12 +318,13 @@ fn a_half_replaced_app_stays_stopped_until_an_operator_decides() {
     let mut world = World::running();
     // As an old release left it, which replaced the stores one by one.
     world.machine.state.apps.get_mut("shop").unwrap().restoring = true;
-    assert_eq!(world.processes(), [0, 0]);
+    let wanted =
+        |it: &World| [None, Some("resize")].map(|kind| it.machine.state.apps["shop"].want(kind));
     assert!(warnings(&world.machine.state)[0].contains("left shop stopped"));
     world.resume();
-    assert_eq!(world.processes(), [0, 0]);
+    assert_eq!(wanted(&world), [0, 0]);
     world.resume_app(Some("shop"));
-    assert_eq!(world.processes(), [2, 3]);
+    assert_eq!(wanted(&world), [2, 3]);
 }
 
 #[test]

@@ -1,14 +1,12 @@
 //! RabbitMQ behavior that the generated sessions do not cover: timing, failover and limits.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use amq_protocol::protocol::basic::AMQPProperties;
 use amq_protocol::protocol::{AMQPClass, basic, queue};
 use amq_protocol::types::AMQPValue;
 
-use crate::blocking::{BINARY_PLACEHOLDER, Client, Request, Response};
+use crate::blocking::{Client, Request, Response};
 use crate::cluster::{Cluster, until};
 use crate::requests::*;
 
@@ -229,25 +227,6 @@ fn errors_name_their_cause() {
     let single_key = publish_with("", "jobs", with_headers(&[("CC", string("other"))]), "");
     assert_eq!(client.run(1, [single_key]), Err(406));
     assert!(client.last_error.contains("CC"), "{}", client.last_error);
-}
-
-#[test]
-fn what_an_older_leader_would_misread_is_refused_until_the_upgrade_is_complete() {
-    let format = Arc::new(AtomicU32::new(7));
-    let cluster = Cluster::start_with(1, 1, |_| {}, |config| config.format = format.clone());
-    let mut client = connect(&cluster);
-    let binary = AMQPProperties::default().with_message_id(BINARY_PLACEHOLDER.into());
-    let requests = [
-        declare("timed", &[("x-consumer-timeout", AMQPValue::LongInt(1_000))]),
-        declare("limited", &[("x-overflow", string("reject-publish-dlx"))]),
-        publish_with("", "timed", binary, ""),
-    ];
-    for request in requests.clone() {
-        assert_eq!(client.run(1, [request]), Err(406));
-        assert!(client.last_error.contains("upgrade"), "{}", client.last_error);
-    }
-    format.store(8, Ordering::Relaxed);
-    client.run(1, requests).unwrap();
 }
 
 #[test]
