@@ -8,6 +8,7 @@ use rung_proto::Code;
 
 use self::setup::Cluster;
 use super::*;
+use crate::DatabaseCommand;
 use crate::decisions::scheduler;
 use crate::samples::{ids, put_release};
 use crate::state::Pin;
@@ -267,17 +268,21 @@ fn an_upgrade_moves_and_drops_nothing() {
     let mut world = Cluster::in_format(14, 1, 4, 3);
     let pin = |node| Command::SetPin { node: NodeId(node), role: DB, pin: Some(Pin::Include) };
     world.apply((1..=4).map(pin).chain(Cluster::store("shop", StoreKind::Database, 3)).collect());
-    let change = crate::state::command::DatabaseCommand::SetReplicaCount { count: Some(4) };
-    world.apply(vec![Command::Database { database: "shop".into(), change }]);
+    let edit = |change| Command::Database { database: "shop".into(), change };
+    world.apply(vec![edit(DatabaseCommand::SetReplicaCount { count: Some(4) })]);
     world.converge();
     let before = world.groups.clone();
     // Format 14 stored no placement, and had a replica on each owner of the role.
-    let shop = world.machine.state.databases.get_mut("shop").unwrap();
-    shop.replica_count = None;
-    shop.shards.values_mut().for_each(|shard| shard.placement = Default::default());
+    let unplace = |shard| DatabaseCommand::Place { shard, set: Box::default() };
+    world.apply(
+        (0..3)
+            .map(unplace)
+            .chain([DatabaseCommand::SetReplicaCount { count: None }])
+            .map(edit)
+            .collect(),
+    );
     world.grow(7, 3);
     world.nodes.values_mut().for_each(|node| node.format = FORMAT);
-    world.apply(vec![Command::SetFormat { format: FORMAT }]);
     world.converge();
     assert_eq!(world.groups, before);
     let shards = &world.machine.state.databases["shop"].shards;
