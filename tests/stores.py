@@ -192,6 +192,7 @@ def check_upgrade(rung, through):
     if through:
         restart_with(rung, through)
         wait_for_raises(rung, 1)
+        wait_for("the node to store its format", lambda: json.loads((node.data / "format").read_text()) > 20)
         (node.data / "hold-format").touch()
     restart_with(rung, BIN)
     expect_unchanged("shop", "outside", "blog")
