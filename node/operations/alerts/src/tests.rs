@@ -39,6 +39,8 @@ impl World {
     fn new() -> Self {
         let mut state = State { format: rung_proto::format::FORMAT, ..State::default() };
         state.cluster.name = "prod".to_owned();
+        // The nodes of this world serve nothing, so wanted roles would raise `role-down`.
+        state.roles.values_mut().for_each(|role| role.want = 0);
         state.apps.insert("shop".into(), AppRecord { name: "shop".into(), ..AppRecord::default() });
         let mut world = Self {
             machine: Machine { state, ..Machine::default() },

@@ -13,13 +13,6 @@ use super::*;
 const DAY_MS: u64 = 86_400_000;
 
 impl World {
-    /// The nodes of this world serve nothing, so wanted roles would raise `role-down`.
-    fn without_public_roles() -> Self {
-        let mut world = Self::new();
-        world.machine.state.roles.values_mut().for_each(|role| role.want = 0);
-        world
-    }
-
     /// Runs, and returns the summaries of the firing alerts.
     fn after(&mut self, seconds: u64) -> String {
         self.run(seconds);
@@ -200,7 +193,7 @@ fn a_reached_limit_is_named() {
 
 #[test]
 fn a_crash_loop_fires_without_the_output_that_doctor_shows() {
-    let mut world = World::without_public_roles();
+    let mut world = World::new();
     (world.shop().current, world.shop().web) = (Some(1), 1);
     assert_eq!(world.after(60), "");
     assert_eq!(crate::outages(world.state(), &world.view), []);
@@ -229,7 +222,7 @@ fn a_crash_loop_fires_without_the_output_that_doctor_shows() {
 
 #[test]
 fn a_broken_role_fires_until_it_runs_again() {
-    let mut world = World::without_public_roles();
+    let mut world = World::new();
     world.soft(2).broken_roles = vec![(rung_proto::Role::Cache, "it panicked".to_owned())];
     assert_eq!(world.after(35), "cache is failing on n2: it panicked");
     world.soft(2).broken_roles.clear();
