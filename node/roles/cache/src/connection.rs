@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rung_net::{Counted, Stream};
-use rung_resp::{Step, Waiting, frames};
+use rung_resp::{ReadAhead, Step, Waiting, frames};
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,7 +18,7 @@ use crate::app::{App, Shared};
 use crate::directory::{Directories, Directory};
 use crate::peers::{CODE_REFUSED, Header};
 use crate::session::{Delay, Session, TRY_AGAIN, with_pinned_ids};
-use crate::socket::Socket;
+use crate::socket::{ClientSocket, Socket};
 use crate::subscribers;
 
 /// How much of an operator's command is on its way at a time.
@@ -56,6 +56,7 @@ pub fn new_session(shared: &Shared, address: String, app: Option<Arc<App>>) -> S
 
 /// Serves a client until it goes.
 pub async fn serve(shared: Arc<Shared>, mut session: Session, socket: Socket) {
+    let socket = ClientSocket { socket, ahead: session.app.is_some().then(ReadAhead::default) };
     let mut connection = Connection {
         directories: shared.directories.subscribe(),
         client: rung_resp::Connection::new(socket, shared.limits.login, shared.limits.slow_client),
@@ -74,12 +75,12 @@ pub async fn serve(shared: Arc<Shared>, mut session: Session, socket: Socket) {
     if let Err(error) = result {
         tracing::debug!(role = "cache", %error, "a connection was closed");
     }
-    connection.client.stream.close(0).await;
+    connection.client.stream.socket.close(0).await;
 }
 
 struct Connection {
     shared: Arc<Shared>,
-    client: rung_resp::Connection<Socket>,
+    client: rung_resp::Connection<ClientSocket>,
     links: Links,
     directories: watch::Receiver<Directories>,
     /// Until when a command waits for a node that has its keys, unless the directory changes.
@@ -133,6 +134,9 @@ impl Connection {
                 }
                 Step::Login(login) => {
                     let app = self.shared.login(&login).await;
+                    if app.is_some() {
+                        self.client.stream.ahead.get_or_insert_default();
+                    }
                     session.logged_in(login, app);
                 }
                 Step::Close => return self.client.send_replies(&mut session.local, None).await,

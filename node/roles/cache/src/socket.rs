@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use rung_net::Stream;
-use rung_resp::Transport;
+use rung_resp::{ReadAhead, Transport};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::mux::Channel;
@@ -32,6 +32,11 @@ impl Socket {
             Self::Stream(stream) => Pin::new(stream).poll_write(cx, bytes),
             Self::Channel(channel) => channel.poll_write(cx, bytes),
         }
+    }
+
+    /// Appends to `input`. Returns 0 once the peer has closed. Cancel safe.
+    pub async fn receive(&mut self, input: &mut BytesMut) -> io::Result<usize> {
+        poll_fn(|cx| self.poll_read(cx, input)).await
     }
 
     /// Writes what fits without waiting, which saves the timer of a write with a deadline.
@@ -98,13 +103,42 @@ impl Socket {
     }
 }
 
-impl Transport for Socket {
+/// The socket of a session.
+pub struct ClientSocket {
+    pub socket: Socket,
+    /// Present once the client has logged in.
+    pub ahead: Option<ReadAhead>,
+}
+
+impl Transport for ClientSocket {
     fn receive(&mut self, input: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send {
-        poll_fn(move |cx| self.poll_read(cx, input))
+        poll_fn(move |cx| match self.ahead.as_mut().and_then(|ahead| ahead.take(input)) {
+            Some(length) => Poll::Ready(Ok(length)),
+            None => self.socket.poll_read(cx, input),
+        })
     }
 
-    fn send(&mut self, out: &[u8], limit: Duration) -> impl Future<Output = io::Result<()>> + Send {
-        self.write_within(out, None, limit)
+    async fn send(&mut self, mut out: &[u8], limit: Duration) -> io::Result<()> {
+        let Self { socket, ahead } = self;
+        out = &out[socket.try_write(out)?..];
+        if out.is_empty() {
+            return Ok(());
+        }
+        let rest = poll_fn(|cx| {
+            while let Poll::Ready(written) = socket.poll_write(cx, out)? {
+                out = &out[written..];
+                if out.is_empty() {
+                    return Poll::Ready(Ok(()));
+                } else if written == 0 {
+                    return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+                }
+            }
+            if let Some(ahead) = ahead {
+                ahead.fill(cx, |cx, bytes| socket.poll_read(cx, bytes));
+            }
+            Poll::Pending
+        });
+        tokio::time::timeout(limit, rest).await?
     }
 }
 

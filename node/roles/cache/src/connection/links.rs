@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use rung_resp::{Transport, frames};
+use rung_resp::frames;
 use tokio::time::timeout;
 
 use crate::app::Shared;

@@ -86,3 +86,17 @@ fn scripts_and_statistics_are_the_same_on_every_node() {
         clients[0].ask(&format!("SCRIPT EXISTS {hash}")) == Reply::Array(vec![Reply::Int(0)])
     });
 }
+
+#[test]
+fn a_client_may_write_a_long_pipeline_before_it_reads() {
+    let (nodes, text) = (Nodes::with_owner(2), "x".repeat(64 << 10));
+    for node in [1, 0] {
+        let mut client = nodes.client(node);
+        assert_eq!(client.ask(&format!("SET key {text}")), ok());
+        // More than the sockets buffer, in both directions.
+        for _ in 0..400 {
+            client.say(&format!("SET key {text} GET"));
+        }
+        (0..400).for_each(|_| assert!(client.hear() == Reply::text(&text)));
+    }
+}

@@ -12,6 +12,7 @@ mod connection;
 mod fuzzing;
 mod protocol;
 pub mod rdb;
+mod read_ahead;
 mod session;
 mod state;
 
@@ -21,6 +22,7 @@ pub use fuzzing::parse_any;
 pub use protocol::{
     Args, Outcome, OwnArgs, Refusal, Reply, SLOTS, Span, frames, integer, is, slot, write_request,
 };
+pub use read_ahead::ReadAhead;
 pub use session::{
     Commands, EVENTS, Input, Labels, Login, Session, SessionProgress, Step, Subscriber, Waiting,
     find_user,
