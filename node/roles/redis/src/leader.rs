@@ -22,7 +22,7 @@ const TEND_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_ROUNDS: usize = 4;
 const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
 /// A batch is complete after this time, or this many turns of the scheduler without new output.
-/// A request needs several turns to pass through its relay and its session.
+/// A request from another node needs several turns to reach its session.
 const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 const MAX_IDLE_TURNS: u32 = 6;
 /// After this many rounds in a row with a single client, no others are awaited.

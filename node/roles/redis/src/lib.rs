@@ -7,7 +7,9 @@
 //! This crate does not decide which nodes hold replicas, or which one is the primary.
 
 mod backlog;
+mod delivery;
 mod follower;
+mod gate;
 mod leader;
 mod link;
 mod login;

@@ -5,6 +5,10 @@ use std::io;
 
 use rung_resp::{Checkpoint, Labels};
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::primary::SLOW_CLIENT_TIMEOUT;
 
 /// The primary's first byte on a link. Until then, the relay sends nothing and may try elsewhere.
 pub const ACCEPTED: u8 = 1;
@@ -66,6 +70,12 @@ pub enum Outcome {
     },
 }
 
+impl Outcome {
+    pub fn ends_session(self) -> bool {
+        matches!(self, Self::Closed | Self::Moved(_))
+    }
+}
+
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
 pub struct Frame<'a> {
     #[serde(with = "serde_bytes")]
@@ -101,6 +111,30 @@ impl<'a> Frame<'a> {
         let Some((frame, rest)) = rest.split_at_checked(length) else { return Ok(None) };
         *input = rest;
         rmp_serde::from_slice(frame).map(Some).map_err(io::Error::other)
+    }
+}
+
+/// The receiver of a primary's frames: a link to another node, or the relay of a local client.
+pub trait Frames: Send {
+    fn send(&mut self, frame: Frame<'_>) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+/// Encodes frames for another node.
+pub struct Encoder<W> {
+    link: W,
+    encoded: Vec<u8>,
+}
+
+impl<W> Encoder<W> {
+    pub fn new(link: W) -> Self {
+        Self { link, encoded: Vec::new() }
+    }
+}
+
+impl<W: AsyncWrite + Unpin + Send> Frames for Encoder<W> {
+    async fn send(&mut self, frame: Frame<'_>) -> io::Result<()> {
+        frame.encode(&mut self.encoded);
+        timeout(SLOW_CLIENT_TIMEOUT, self.link.write_all(&self.encoded)).await?
     }
 }
 

@@ -1,6 +1,14 @@
 //! The requests that a relay has forwarded and may have to send again.
 
 use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, ReadBuf};
 
 /// Beyond this, requests are forgotten, and their session does not survive a failover.
 const MAX_BYTES: usize = 1 << 20;
@@ -60,6 +68,50 @@ impl Pending {
     /// All requests from an offset on, unless some were forgotten.
     pub fn into_requests(self, input: u64) -> Option<Vec<u8>> {
         (self.start == input).then(|| self.bytes.into())
+    }
+}
+
+/// Reads the requests of a link, and adds them to [`Pending`].
+pub struct Recorder<'a, R> {
+    /// The requests that precede those of `client`.
+    first: Bytes,
+    client: R,
+    pending: &'a Mutex<Pending>,
+    sequence: &'a AtomicU64,
+    /// Whether the client has closed its side.
+    pub has_left: bool,
+}
+
+impl<'a, R> Recorder<'a, R> {
+    pub fn new(
+        first: Vec<u8>,
+        client: R,
+        pending: &'a Mutex<Pending>,
+        sequence: &'a AtomicU64,
+    ) -> Self {
+        // They are pending even if the link ends before it reads them.
+        pending.lock().push(&first, sequence.load(Ordering::Relaxed));
+        Self { first: first.into(), client, pending, sequence, has_left: false }
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Recorder<'_, R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.first.is_empty() {
+            let length = self.first.len().min(buffer.remaining());
+            buffer.put_slice(&self.first.split_to(length));
+            return Poll::Ready(Ok(()));
+        }
+        let start = buffer.filled().len();
+        let result = ready!(Pin::new(&mut self.client).poll_read(cx, buffer));
+        let requests = &buffer.filled()[start..];
+        self.has_left |= requests.is_empty();
+        self.pending.lock().push(requests, self.sequence.load(Ordering::Relaxed));
+        Poll::Ready(result)
     }
 }
 

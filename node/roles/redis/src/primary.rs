@@ -9,10 +9,9 @@ use std::time::Duration;
 use rung_cache::Store;
 use rung_resp::{
     Checkpoint, Connection, EventClasses, Labels, Refusal, Session, SessionProgress, State, Step,
-    Subscriber, WriteHook, find_user, now, write_request,
+    Subscriber, Transport, WriteHook, find_user, now, write_request,
 };
 use rung_scram::Users;
-use tokio::io::DuplexStream;
 use tokio::sync::watch;
 
 use crate::link::{MAX_OUTPUT_BYTES, Outcome};
@@ -129,7 +128,7 @@ impl Primary {
         (!self.state.is_poisoned()).then(|| access(&mut state))
     }
 
-    /// Runs the session of a client, until `pipe` is closed. It has yet to log in, unless it
+    /// Runs the session of a client, until `transport` is closed. It has yet to log in, unless it
     /// resumes an earlier session.
     pub async fn serve(
         &self,
@@ -137,7 +136,7 @@ impl Primary {
         link: Link,
         from: String,
         resume: Option<(Checkpoint, Labels)>,
-        pipe: DuplexStream,
+        transport: impl Transport,
     ) {
         *self.users.lock() = users;
         let session = match link.subscriber {
@@ -157,14 +156,19 @@ impl Primary {
         tokio::select! {
             biased;
             Some(()) = killed.recv() => {}
-            result = Box::pin(self.run(session, &link, pipe)) => if let Err(error) = result {
+            result = Box::pin(self.run(session, &link, transport)) => if let Err(error) = result {
                 tracing::debug!(%error, "a session was closed");
             }
         }
     }
 
-    async fn run(&self, session: &mut Session, link: &Link, pipe: DuplexStream) -> io::Result<()> {
-        let mut client = Connection::new(pipe, LOGIN_TIMEOUT, SLOW_CLIENT_TIMEOUT);
+    async fn run(
+        &self,
+        session: &mut Session,
+        link: &Link,
+        transport: impl Transport,
+    ) -> io::Result<()> {
+        let mut client = Connection::new(transport, LOGIN_TIMEOUT, SLOW_CLIENT_TIMEOUT);
         let (mut is_open, mut paused) = (true, self.paused.subscribe());
         while is_open {
             let step = {
@@ -211,7 +215,7 @@ impl Primary {
     async fn finish(
         session: &mut Session,
         link: &Link,
-        mut client: Connection<DuplexStream>,
+        mut client: Connection<impl Transport>,
     ) -> io::Result<()> {
         if !session.is_listening() {
             client.send(session).await?;

@@ -3,11 +3,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "a data plane, whose tasks move bytes")]
 
+use std::convert::Infallible;
 use std::io;
-use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,12 +19,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::link::{ACCEPTED, Frame, Header, Outcome, Purpose, Unanswered};
+use crate::delivery::{Delivery, Received};
+use crate::link::{
+    ACCEPTED, Frame, Frames, Header, MAX_OUTPUT_BYTES, Outcome, Purpose, Unanswered,
+};
 use crate::login::authenticate;
-use crate::pending::Pending;
+use crate::pending::{Pending, Recorder};
 use crate::primary::{LOGIN_TIMEOUT, SLOW_CLIENT_TIMEOUT};
 use crate::server::Shared;
-use crate::term::{MIN_READ_BYTES, PIPE_BYTES, read};
+use crate::term::Term;
 
 /// How long a client waits for a primary.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,6 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// because its own request may be the cause.
 const MAX_FAILED_LINKS: u32 = 5;
 const QUICK_FAILURE: Duration = Duration::from_secs(6);
+const MIN_READ_BYTES: usize = 2 << 10;
 const NO_PRIMARY: &[u8] = b"-LOADING no primary is available; see `ctl redis show`\r\n";
 
 pub async fn serve(shared: &Arc<Shared>, mut client: TcpStream) -> io::Result<()> {
@@ -52,35 +56,11 @@ struct Relay {
     sequence: Arc<AtomicU64>,
 }
 
-/// What the client has received of the session on one link.
-#[derive(Default)]
-struct Received {
-    output: u64,
-    /// The last checkpoint, and the output before it.
-    checkpoint: Option<(Checkpoint, u64)>,
-    labels: Labels,
-    /// The last blocked request that must be sent again in another form, with its offsets.
-    pinned: Option<(Range<u64>, Vec<u8>)>,
-    /// Whether it has ended with [`Outcome::Moved`].
-    has_moved: bool,
-}
-
-impl Received {
-    fn resume_point(&self) -> Option<Checkpoint> {
-        self.checkpoint.filter(|(_, output)| *output == self.output).map(|(it, _)| it)
-    }
-
-    /// The requests after a checkpoint, as the next primary must run them.
-    fn unanswered(&mut self, pending: Pending, checkpoint: Checkpoint) -> Option<Vec<u8>> {
-        let mut requests = pending.into_requests(checkpoint.input)?;
-        if let Some((range, pinned)) = self.pinned.take()
-            && range.start == checkpoint.input
-        {
-            let length = usize::try_from(range.end.checked_sub(range.start)?).ok()?;
-            requests = [&pinned, requests.get(length..)?].concat();
-        }
-        Some(requests)
-    }
+/// The way to a primary.
+enum Link {
+    /// The session runs in the relay's task.
+    Local(Arc<Term>, Purpose),
+    Remote(Stream),
 }
 
 impl Relay {
@@ -99,7 +79,7 @@ impl Relay {
                     subscriber,
                 }
             });
-            let Some((node, link)) = link.await else {
+            let Some(link) = link.await else {
                 // A resumed client may not be waiting for a reply.
                 return client.write_all(if resume.is_none() { NO_PRIMARY } else { b"" }).await;
             };
@@ -110,8 +90,7 @@ impl Relay {
                 let checkpoint = checkpoint.filter(|_| subscriber.is_none());
                 Received { checkpoint, labels, ..Received::default() }
             });
-            let session = (node, link, requests);
-            if !self.transfer(&mut client, session, &pending, &mut received).await? {
+            if !self.transfer(&mut client, (link, requests), &pending, &mut received).await? {
                 break;
             }
             let is_unanswered = received.output == 0 && !pending.lock().is_empty();
@@ -142,7 +121,7 @@ impl Relay {
     }
 
     /// A link that a primary has accepted.
-    async fn connect(&self, mut purpose: impl FnMut() -> Purpose) -> Option<(NodeId, Stream)> {
+    async fn connect(&self, mut purpose: impl FnMut() -> Purpose) -> Option<(NodeId, Link)> {
         let attempts = async {
             loop {
                 let node = self.primary_other_than(None).await;
@@ -161,20 +140,17 @@ impl Relay {
         timeout(PRIMARY_TIMEOUT, attempts).await.ok()
     }
 
-    async fn open(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
-        let (header, config) = (Header { app: self.app.clone(), purpose }, &self.shared.config);
-        let mut link = if node == config.node {
-            let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
-            tokio::spawn(Arc::clone(&self.shared).serve_link(header, Stream::Pipe(theirs)));
-            Stream::Pipe(mine)
-        } else {
-            let header = encoding::encode(&header).into();
-            let traffic = Traffic::sessions(&self.app);
-            let stream = config.mesh.open(traffic, node, config.stream_kind, header, OPEN_TIMEOUT);
-            Stream::Mesh(stream.await.map_err(io::Error::other)?)
-        };
+    async fn open(&self, node: NodeId, purpose: Purpose) -> io::Result<Link> {
+        let config = &self.shared.config;
+        if node == config.node {
+            return Ok(Link::Local(self.shared.term_of(&self.app).await?, purpose));
+        }
+        let header = encoding::encode(&Header { app: self.app.clone(), purpose }).into();
+        let traffic = Traffic::sessions(&self.app);
+        let stream = config.mesh.open(traffic, node, config.stream_kind, header, OPEN_TIMEOUT);
+        let mut link = Stream::Mesh(stream.await.map_err(io::Error::other)?);
         match timeout(OPEN_TIMEOUT, link.read_u8()).await?? {
-            ACCEPTED => Ok(link),
+            ACCEPTED => Ok(Link::Remote(link)),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }
@@ -184,34 +160,15 @@ impl Relay {
     async fn transfer(
         &self,
         client: &mut TcpStream,
-        (node, link, mut buffer): (NodeId, Stream, Vec<u8>),
+        (link, first): ((NodeId, Link), Vec<u8>),
         pending: &Mutex<Pending>,
         received: &mut Received,
     ) -> io::Result<bool> {
-        let (mut from_client, to_client) = client.split();
-        let (from_primary, mut to_primary) = tokio::io::split(link);
-        let mut has_left = false;
-        let requests = async {
-            while !has_left {
-                pending.lock().push(&buffer, self.sequence.load(Ordering::Relaxed));
-                if to_primary.write_all(&buffer).await.is_err() {
-                    // A broken link also ends the replies.
-                    return std::future::pending().await;
-                }
-                has_left = !matches!(read(&mut from_client, &mut buffer).await, Ok(1..));
-            }
-            let _ = to_primary.shutdown().await;
-            std::future::pending().await
-        };
-        let is_last = |outcome| matches!(outcome, Outcome::Closed | Outcome::Moved(_));
-        let outcome = tokio::select! {
-            biased;
-            outcome = self.deliver((node, from_primary), to_client, pending, received, is_last) => {
-                outcome?
-            }
-            never = requests => never,
-        };
-        Ok(outcome != Some(Outcome::Closed) && !has_left)
+        let (from_client, to_client) = client.split();
+        let mut requests = Recorder::new(first, from_client, pending, &self.sequence);
+        let delivery = Delivery::new(to_client, pending, &self.sequence, received);
+        let outcome = self.exchange(link, &mut requests, delivery, Outcome::ends_session).await?;
+        Ok(outcome != Some(Outcome::Closed) && !requests.has_left)
     }
 
     /// Delivers the committed replies of an interrupted session. Returns whether no later request
@@ -228,8 +185,9 @@ impl Relay {
             let (output, sent_after) = (received.output, pending.lock().sent_after());
             let from = Unanswered { connection, input, output, sent_after };
             let Some(link) = self.connect(|| Purpose::Recover(from)).await else { break };
+            let delivery = Delivery::new(&mut *client, pending, &self.sequence, received);
             let is_last = |outcome| outcome != Outcome::Continues;
-            let delivered = self.deliver(link, &mut *client, pending, received, is_last);
+            let delivered = self.exchange(link, tokio::io::empty(), delivery, is_last);
             if let Some(outcome) = timeout(SLOW_CLIENT_TIMEOUT, delivered).await?? {
                 return Ok(outcome != Outcome::Closed);
             }
@@ -237,53 +195,89 @@ impl Relay {
         Ok(false)
     }
 
-    /// Sends the output of frames to the client, and returns the outcome of the last one. Returns
-    /// `None` if the link ends or the primary changes first.
-    async fn deliver(
+    /// Passes requests to the primary and its output to the client, and returns the outcome of the
+    /// last frame. Returns `None` if the link ends or the primary changes first.
+    async fn exchange(
         &self,
-        (node, mut link): (NodeId, impl AsyncRead + Unpin),
-        mut client: impl AsyncWrite + Unpin,
-        pending: &Mutex<Pending>,
-        received: &mut Received,
-        is_last: impl Fn(Outcome) -> bool,
+        (node, link): (NodeId, Link),
+        requests: impl AsyncRead + Unpin + Send,
+        mut delivery: Delivery<'_, impl AsyncWrite + Unpin + Send>,
+        is_last: fn(Outcome) -> bool,
     ) -> io::Result<Option<Outcome>> {
-        let (mut buffer, mut moved) = (Vec::new(), pin!(self.primary_other_than(Some(node))));
-        loop {
-            buffer.reserve(MIN_READ_BYTES);
-            tokio::select! {
+        let moved = self.primary_other_than(Some(node));
+        let result = match link {
+            Link::Local(term, purpose) => tokio::select! {
                 biased;
-                length = link.read_buf(&mut buffer) => if !matches!(length, Ok(1..)) {
-                    return Ok(None);
-                },
-                _ = &mut moved => return Ok(None),
-            }
-            let mut rest = &buffer[..];
-            while let Some(Frame { output, outcome, sequence, labels }) = Frame::decode(&mut rest)?
-            {
-                self.sequence.store(sequence, Ordering::Relaxed);
-                if let Outcome::Pinned { start, end } = outcome {
-                    received.pinned = Some((start..end, output.to_vec()));
-                } else {
-                    timeout(SLOW_CLIENT_TIMEOUT, client.write_all(output)).await??;
-                    received.output += output.len() as u64;
-                }
-                if let Some(labels) = labels {
-                    received.labels = labels;
-                }
-                if let Outcome::Checkpoint(checkpoint) | Outcome::Moved(checkpoint) = outcome {
-                    received.has_moved = matches!(outcome, Outcome::Moved(_));
-                    received.checkpoint = Some((checkpoint, received.output));
-                    pending.lock().answered(checkpoint.input);
-                }
-                if is_last(outcome) {
-                    return Ok(Some(outcome));
+                result = term.serve(self.shared.users(), purpose, requests, &mut delivery) => result,
+                _ = moved => Ok(()),
+            },
+            Link::Remote(link) => {
+                let (from_primary, to_primary) = tokio::io::split(link);
+                tokio::select! {
+                    biased;
+                    result = receive(from_primary, &mut delivery, moved, is_last) => result,
+                    never = forward(requests, to_primary) => match never {},
                 }
             }
-            let decoded = buffer.len() - rest.len();
-            buffer.drain(..decoded);
-            if buffer.is_empty() {
-                buffer.shrink_to(2 * decoded.max(MIN_READ_BYTES));
+        };
+        match result {
+            Err(error) if delivery.has_failed => Err(error),
+            _ => Ok(delivery.last.filter(|outcome| is_last(*outcome))),
+        }
+    }
+}
+
+async fn forward(
+    mut requests: impl AsyncRead + Unpin,
+    mut link: impl AsyncWrite + Unpin,
+) -> Infallible {
+    let mut buffer = Vec::new();
+    loop {
+        // The capacity follows the size of the last read.
+        let capacity = (buffer.len() * 4).clamp(MIN_READ_BYTES, MAX_OUTPUT_BYTES);
+        buffer.clear();
+        buffer.shrink_to(capacity * 2);
+        buffer.reserve(capacity);
+        // A broken link also ends the replies.
+        if !matches!(requests.read_buf(&mut buffer).await, Ok(1..))
+            || link.write_all(&buffer).await.is_err()
+        {
+            break;
+        }
+    }
+    let _ = link.shutdown().await;
+    std::future::pending().await
+}
+
+/// Decodes frames until the last one, the end of the link, or `moved`.
+async fn receive(
+    mut link: impl AsyncRead + Unpin,
+    frames: &mut impl Frames,
+    moved: impl Future,
+    is_last: fn(Outcome) -> bool,
+) -> io::Result<()> {
+    let (mut buffer, mut moved) = (Vec::new(), pin!(moved));
+    loop {
+        buffer.reserve(MIN_READ_BYTES);
+        tokio::select! {
+            biased;
+            length = link.read_buf(&mut buffer) => if length? == 0 {
+                return Ok(());
+            },
+            _ = &mut moved => return Ok(()),
+        }
+        let mut rest = &buffer[..];
+        while let Some(frame) = Frame::decode(&mut rest)? {
+            let outcome = frame.outcome;
+            frames.send(frame).await?;
+            if is_last(outcome) {
+                return Ok(());
             }
+        }
+        let decoded = buffer.len() - rest.len();
+        buffer.drain(..decoded);
+        if buffer.is_empty() {
+            buffer.shrink_to(2 * decoded.max(MIN_READ_BYTES));
         }
     }
 }

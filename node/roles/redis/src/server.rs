@@ -19,10 +19,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::link::{ACCEPTED, Header, Purpose};
-use crate::primary::Link;
+use crate::link::{ACCEPTED, Encoder, Header};
 use crate::relay;
 use crate::replica::Replica;
+use crate::term::Term;
 
 /// How long a link waits for the local replica to become the primary.
 const TERM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -146,7 +146,14 @@ impl Shared {
         Arc::clone(&self.apps.borrow().users)
     }
 
-    pub async fn serve_link(self: Arc<Self>, header: Header, mut link: Stream) {
+    /// The term of the app's replica on this node, which may be about to begin.
+    pub async fn term_of(&self, app: &str) -> io::Result<Arc<Term>> {
+        let replica = self.apps.borrow().by_name.get(app).and_then(|app| app.replica.clone());
+        let replica = replica.ok_or(io::ErrorKind::NotFound)?;
+        Ok(timeout(TERM_TIMEOUT, replica.term()).await?.ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    async fn serve_link(self: Arc<Self>, header: Header, mut link: Stream) {
         if let Err(error) = Box::pin(self.accept(header, &mut link)).await {
             tracing::debug!(%error, "cannot serve a relay connection");
         }
@@ -155,19 +162,10 @@ impl Shared {
     }
 
     async fn accept(&self, header: Header, link: &mut Stream) -> io::Result<()> {
-        let Header { app, purpose } = header;
-        let replica = self.apps.borrow().by_name.get(&app).and_then(|app| app.replica.clone());
-        let replica = replica.ok_or(io::ErrorKind::NotFound)?;
-        let term = timeout(TERM_TIMEOUT, replica.term()).await?.ok_or(io::ErrorKind::NotFound)?;
+        let term = self.term_of(&header.app).await?;
         link.write_u8(ACCEPTED).await?;
-        match purpose {
-            Purpose::Session { connection, address, resume, subscriber } => {
-                let session = Link { connection, subscriber, ..Link::default() };
-                term.serve(self.users(), (session, address, resume), link).await;
-                Ok(())
-            }
-            Purpose::Recover(from) => term.recover(from, link).await,
-        }
+        let (requests, replies) = tokio::io::split(link);
+        term.serve(self.users(), header.purpose, requests, &mut Encoder::new(replies)).await
     }
 }
 

@@ -1,32 +1,28 @@
 //! One period in which a replica is the primary, as its connections see it.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use rung_net::Stream;
-use rung_resp::{Checkpoint, Labels, Subscriber};
+use rung_resp::Subscriber;
 use rung_runtime::Activity;
 use rung_scram::Users;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::AsyncRead;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::link::{Frame, MAX_OUTPUT_BYTES, Outcome, Unanswered};
-use crate::primary::{Link, Primary, SLOW_CLIENT_TIMEOUT};
+use crate::gate::{Gate, Output};
+use crate::link::{Frame, Frames, MAX_OUTPUT_BYTES, Outcome, Purpose, Unanswered};
+use crate::primary::{Link, Primary};
 use crate::receipts::Receipts;
 
-/// The buffer between a connection and its session, in each direction.
-pub const PIPE_BYTES: usize = MAX_OUTPUT_BYTES;
-pub const MIN_READ_BYTES: usize = 2 << 10;
-/// Connections stop reading requests while more effects than this await their commit.
-const MAX_PENDING_BYTES: usize = 4 << 20;
-/// How long a session may take to notice that its connection is closed.
-const SESSION_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a handover waits for slow subscribers, which are then closed.
 const SUBSCRIBER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -110,7 +106,7 @@ impl Term {
     }
 
     /// Waits until everything executed so far is committed, and known to be the newest state.
-    async fn barrier(&self) -> io::Result<()> {
+    pub async fn barrier(&self) -> io::Result<()> {
         let closed = || io::Error::other("this replica is no longer the primary");
         let (waiter, released) = oneshot::channel();
         self.waiters.lock().as_mut().ok_or_else(closed)?.push(waiter);
@@ -118,37 +114,48 @@ impl Term {
         released.await.map_err(|_| closed())
     }
 
-    /// Runs a client's session until either side closes it.
+    /// Serves a link. If the future is dropped, its session executes nothing more.
     pub async fn serve(
         &self,
         users: Arc<Users>,
-        (link, from, resume): (Link, String, Option<(Checkpoint, Labels)>),
-        stream: &mut Stream,
-    ) {
+        purpose: Purpose,
+        requests: impl AsyncRead + Unpin + Send,
+        frames: &mut impl Frames,
+    ) -> io::Result<()> {
+        let (link, address, resume) = match purpose {
+            Purpose::Session { connection, address, resume, subscriber } => {
+                (Link { connection, subscriber, ..Link::default() }, address, resume)
+            }
+            Purpose::Recover(from) => return self.recover(from, frames).await,
+        };
         let (stop, stopped) = watch::channel(());
         self.sessions.lock().insert(link.connection, (stop, link.clone()));
-        if self.waiters.lock().is_some() {
-            let (mine, theirs) = tokio::io::duplex(PIPE_BYTES);
-            let mut session = pin!(self.primary.serve(users, link.clone(), from, resume, theirs));
-            let mut transfer = pin!(self.transfer(stream, mine, &link, stopped.clone()));
-            let result = tokio::select! {
-                biased;
-                result = &mut transfer => {
-                    let _ = timeout(SESSION_STOP_TIMEOUT, session).await;
-                    result
-                }
-                () = &mut session => transfer.await,
-            };
-            if let Err(error) = result {
-                tracing::debug!(%error, "a connection was closed");
-            }
+        let _registration = Registration(self, link.connection);
+        if self.waiters.lock().is_none() {
+            return Ok(());
         }
-        self.sessions.lock().remove(&link.connection);
+        let output = Output::default();
+        let mut session = pin!(async {
+            let gate = Gate::new(self, requests, &output);
+            self.primary.serve(users, link.clone(), address, resume, gate).await;
+            output.close();
+            pending::<Infallible>().await
+        });
+        // Output that a round has released is still sent after a stop, but no request runs.
+        let session = poll_fn(|cx| match stopped.has_changed() {
+            Ok(false) => session.as_mut().poll(cx),
+            _ => Poll::Pending,
+        });
+        tokio::select! {
+            biased;
+            never = session => match never {},
+            result = self.pass_replies(&output, frames, &link, stopped.clone()) => result,
+        }
     }
 
     /// Sends the committed output that an interrupted session's client has not received. That
     /// session executes nothing afterwards.
-    pub async fn recover(&self, from: Unanswered, link: &mut Stream) -> io::Result<()> {
+    async fn recover(&self, from: Unanswered, frames: &mut impl Frames) -> io::Result<()> {
         let session = self.sessions.lock().get(&from.connection).cloned();
         if let Some((stop, _)) = session {
             stop.send_replace(());
@@ -156,77 +163,35 @@ impl Term {
         }
         self.barrier().await?;
         let (output, outcome) = self.receipts().recover(from);
-        let pieces = output.chunks(MAX_OUTPUT_BYTES).map(|piece| (piece, Outcome::Continues));
-        let (sequence, mut encoded) = (self.receipts().sequence(), Vec::new());
-        for (output, outcome) in pieces.collect::<Vec<_>>().into_iter().chain([(&[][..], outcome)])
-        {
-            Frame { output, outcome, sequence, labels: None }.encode(&mut encoded);
-            timeout(SLOW_CLIENT_TIMEOUT, link.write_all(&encoded)).await??;
-        }
-        Ok(())
-    }
-
-    async fn transfer(
-        &self,
-        stream: &mut Stream,
-        pipe: DuplexStream,
-        link: &Link,
-        stopped: watch::Receiver<()>,
-    ) -> io::Result<()> {
-        let (from_client, to_client) = tokio::io::split(stream);
-        let (from_session, to_session) = tokio::io::split(pipe);
-        let requests = async {
-            // The replies to the last requests are still sent.
-            let _ = self.pass_requests(from_client, to_session).await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            result = self.pass_replies(from_session, to_client, link, stopped) => result,
-            never = requests => never,
-        }
-    }
-
-    async fn pass_requests(
-        &self,
-        mut client: impl AsyncRead + Unpin,
-        mut session: impl AsyncWrite + Unpin,
-    ) -> io::Result<()> {
-        let mut buffer = Vec::new();
-        while matches!(read(&mut client, &mut buffer).await, Ok(1..)) {
-            if self.primary.access(|state| state.store.effect_bytes()) > Some(MAX_PENDING_BYTES) {
-                self.barrier().await?;
-            }
-            session.write_all(&buffer).await?;
-        }
-        session.shutdown().await
+        let sequence = self.receipts().sequence();
+        send(frames, Frame { output: &output, outcome, sequence, labels: None }).await
     }
 
     /// All output passes here: replies, errors, messages and invalidations.
     async fn pass_replies(
         &self,
-        mut session: impl AsyncRead + Unpin,
-        mut client: impl AsyncWrite + Unpin,
+        output: &Output,
+        frames: &mut impl Frames,
         link: &Link,
         mut stopped: watch::Receiver<()>,
     ) -> io::Result<()> {
-        let (mut buffer, mut encoded, mut total) = (Vec::new(), Vec::new(), 0);
+        let (mut buffer, mut total) = (Vec::new(), 0);
         let (mut guard, progress, mut pins) = (None, &link.progress, link.pinned.subscribe());
         loop {
-            let (length, pinned) = tokio::select! {
+            let pinned = tokio::select! {
                 biased;
                 _ = stopped.changed() => return Ok(()),
-                length = read(&mut session, &mut buffer) => (length?, None),
+                () = poll_fn(|_| output.poll_take(&mut buffer)) => None,
                 Ok(()) = pins.changed(), if self.can_hand_over.load(Ordering::Relaxed) => {
                     let Some(pinned) = pins.borrow_and_update().clone() else { continue };
-                    (0, Some(pinned))
+                    Some(pinned)
                 }
             };
-            total += length as u64;
+            total += buffer.len() as u64;
             let (checkpoint, labels) = progress.after(total);
             let has_state = checkpoint.is_none() && progress.has_state();
             self.activity.update(&mut guard, has_state.then_some(Duration::ZERO));
-            let is_last = length == 0 && pinned.is_none();
+            let is_last = buffer.is_empty() && pinned.is_none();
             let moved =
                 link.moved.get().filter(|_| is_last && self.can_hand_over.load(Ordering::Relaxed));
             let mut outcome = moved.map_or(Outcome::Closed, |(_, it)| Outcome::Moved(*it));
@@ -238,10 +203,9 @@ impl Term {
                 self.barrier().await?;
             }
             let sequence = self.receipts().sequence();
-            Frame { output: &buffer, outcome, sequence, labels }.encode(&mut encoded);
             tokio::select! {
                 biased;
-                sent = timeout(SLOW_CLIENT_TIMEOUT, client.write_all(&encoded)) => sent??,
+                sent = send(frames, Frame { output: &buffer, outcome, sequence, labels }) => sent?,
                 _ = stopped.changed() => return Ok(()),
             }
             if is_last {
@@ -252,11 +216,21 @@ impl Term {
     }
 }
 
-/// Replaces the contents of `buffer`. Its capacity follows the size of the last read.
-pub async fn read(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>) -> io::Result<usize> {
-    let capacity = (buffer.len() * 4).clamp(MIN_READ_BYTES, PIPE_BYTES);
-    buffer.clear();
-    buffer.shrink_to(capacity * 2);
-    buffer.reserve(capacity);
-    from.read_buf(buffer).await
+struct Registration<'a>(&'a Term, u64);
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.0.sessions.lock().remove(&self.1);
+    }
+}
+
+/// Splits a frame that is too long.
+async fn send(frames: &mut impl Frames, mut frame: Frame<'_>) -> io::Result<()> {
+    while frame.output.len() > MAX_OUTPUT_BYTES {
+        let (output, rest) = frame.output.split_at(MAX_OUTPUT_BYTES);
+        let (outcome, sequence) = (Outcome::Continues, frame.sequence);
+        frames.send(Frame { output, outcome, sequence, labels: None }).await?;
+        frame.output = rest;
+    }
+    frames.send(frame).await
 }

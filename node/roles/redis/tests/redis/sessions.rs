@@ -94,3 +94,18 @@ async fn a_session_with_state_that_cannot_move_is_closed() {
     assert!(blocked.reply().await.is_err());
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_may_write_a_long_pipeline_before_it_reads() {
+    let (cluster, text) = (Cluster::start(Limits::default()).await, "x".repeat(1 << 20));
+    cluster.promote(1).await;
+    for node in [1, 0] {
+        let mut client = cluster.client(node).await;
+        // More than the sockets buffer, in both directions.
+        client.send_all(&[format!("ECHO {text}").as_str(); 25]).await.unwrap();
+        for _ in 0..25 {
+            assert!(client.reply().await.unwrap() == text);
+        }
+    }
+    cluster.stop().await;
+}
