@@ -7,6 +7,9 @@ use tokio::sync::Notify;
 
 use crate::frame::{Frame, MAX_HEADER, put_frame};
 
+/// A message of this size, such as a commit, is written without waiting for others.
+const MAX_SHARED_BYTES: usize = 256;
+
 /// The two lanes to a peer. Each is in order; a slow one does not hold up the
 /// other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -110,6 +113,11 @@ impl Outbox {
                 }
             }
             self.filled.notified().await;
+            // The other messages of this wakeup, such as the heartbeats of one tick, then share a
+            // datagram and its acknowledgement.
+            if self.waiting() < MAX_SHARED_BYTES {
+                tokio::task::yield_now().await;
+            }
         }
     }
 

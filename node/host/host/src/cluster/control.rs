@@ -70,6 +70,8 @@ fn group_config() -> GroupConfig {
     (config.snapshot_entries, config.keep_entries) = (500, 100);
     // Its own heartbeats are less frequent than the shared ones.
     config.sleep_after = None;
+    // Every second shared heartbeat has the same tick, and so the same datagram.
+    config.heartbeat = Duration::from_millis(200);
     config
 }
 
