@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -47,7 +48,10 @@ pub(super) fn read() -> Vec<Counter> {
 
 /// The ID, the name, the own ticks and those of children that have exited.
 fn stat(folder: &Path) -> Option<(u32, String, [u64; 2])> {
-    let text = fs::read_to_string(folder.join("stat")).ok()?;
+    // One read returns these fields. `read_to_string` needs seven calls for a file without a size.
+    let mut bytes = [0; 512];
+    let length = fs::File::open(folder.join("stat")).ok()?.read(&mut bytes).ok()?;
+    let text = String::from_utf8_lossy(&bytes[..length]);
     let (id, rest) = text.split_once(" (")?;
     let (name, fields) = rest.rsplit_once(") ")?;
     let mut times = fields.split(' ').skip(11).map_while(|it| it.parse::<u64>().ok());
