@@ -24,11 +24,11 @@ from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
-from db_contenders import TICKS, Nodes, note, processor_time, run, say, until
+from db_contenders import TICKS, Nodes, note, processor_time, say
 from harness import BIN
+from seaweed import start_seaweed
 
 BUCKET = "bench"
-WEED_IP = "127.0.9.2"
 # The size in bytes, and the number of clients.
 SIZES = {"4KiB": (4 << 10, 16), "1MiB": (1 << 20, 16), "1GiB": (1 << 30, 1)}
 
@@ -54,24 +54,6 @@ def start_rung(binaries: str, folder: Path, stack: contextlib.ExitStack) -> Serv
     cluster.ctl("deploy", str(folder / "app"))
     variables = dict(line.split("=", 1) for line in cluster.ctl("files", "env", BUCKET).splitlines())
     return Server("Rung", cluster.nodes["n1"].process.pid, variables)
-
-
-def start_weed(folder: Path, stack: contextlib.ExitStack) -> Server:
-    credentials = [{"accessKey": "bench", "secretKey": "bench"}]
-    identity = {"name": "bench", "credentials": credentials, "actions": ["Admin"]}
-    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}), encoding="utf-8")
-    command = ["weed", "server", f"-dir={folder}", f"-ip={WEED_IP}", "-master.telemetry=false"]
-    command += ["-volume.max=100", "-s3", f"-s3.config={folder}/s3.json", "-s3.port.iceberg=0"]
-    process = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    stack.callback(process.wait)
-    stack.callback(process.kill)
-    endpoint = f"http://{WEED_IP}:8333"
-    until("SeaweedFS listens", lambda: subprocess.call(["curl", "-so", os.devnull, endpoint]) == 0)
-    setup = f"s3.bucket.create -name {BUCKET}\n"
-    setup += f"fs.configure -locationPrefix=/buckets/{BUCKET}/ -fsync -apply\n"
-    run(["weed", "shell", f"-master={WEED_IP}:9333"], input=setup)
-    keys = {"AWS_ACCESS_KEY_ID": "bench", "AWS_SECRET_ACCESS_KEY": "bench"}
-    return Server("SeaweedFS", process.pid, {"AWS_ENDPOINT_URL": endpoint, "FILES_BUCKET": BUCKET, **keys})
 
 
 def load(binaries: str, server: Server, operation: str, **options: object) -> dict[str, float]:
@@ -142,7 +124,7 @@ def main() -> None:
             parser.error("weed is not on PATH; install the conda-forge package seaweedfs")
         with contextlib.ExitStack() as stack:
             folders = [Path(stack.enter_context(tempfile.TemporaryDirectory())) for _ in range(2)]
-            compare(options, [start_rung(options.rung, folders[0], stack), start_weed(folders[1], stack)])
+            compare(options, [start_rung(options.rung, folders[0], stack), Server("SeaweedFS", *start_seaweed(folders[1], stack))])
     if options.keys:
         listings(options)
 
