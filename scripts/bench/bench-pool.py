@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Compares transaction pooling with PgBouncer, and promotes a replica under the same load.
 
-Both poolers use the same primary of three. Needs root, pgbench and pgbouncer.
+Both poolers use the same primary of three. With `--pool session`, each client has a server
+session, so use few. CPU time is that of the pooler's process. Needs root, pgbench and pgbouncer.
 """
 
 import argparse
@@ -13,7 +14,8 @@ import sys
 import time
 from pathlib import Path
 
-from harness import BIN, Cluster, Node, cluster, record, wait_for
+from harness import BIN, Cluster, Node, cluster, cpu_seconds, record, wait_for
+from turns import paired_ratio
 
 MANIFEST = """name = "bench"
 domain = "bench.test"
@@ -22,8 +24,7 @@ command = "python3 -m http.server --bind $HOST $PORT"
 instances = 1
 [db]
 engine = "postgres"
-pool = "transaction"
-pool_size = {sessions}
+{pool}
 """
 PGBOUNCER = """[databases]
 bench = host={sockets} user=bench
@@ -32,7 +33,7 @@ listen_addr = {address}
 listen_port = 6432
 unix_socket_dir =
 auth_type = any
-pool_mode = transaction
+pool_mode = {pool}
 default_pool_size = {sessions}
 max_client_conn = 10000
 server_reset_query_always = {reset:d}
@@ -128,17 +129,24 @@ def compare(options: argparse.Namespace, rung: Cluster) -> None:
                 if script not in options.parts:
                     continue
                 rates: dict[str, list[int]] = {name: [] for name in urls}
+                costs: dict[str, list[float]] = {name: [] for name in urls}
+                total = options.clients * factor * options.transactions
                 arguments = (f"-b{script}", f"-t{factor * options.transactions}")
                 for turn in range(options.rounds):
                     for name in sorted(urls, reverse=turn % 2 == 1):
+                        pid = node.process.pid if name == "Rung" else pgbouncer.pid
+                        before = cpu_seconds(pid)
                         rates[name].append(
                             round(finish(start(options, urls[name], *arguments)))
                         )
+                        costs[name].append((cpu_seconds(pid) - before) / total * 1e6)
                 ratio = statistics.median(rates["Rung"]) / statistics.median(
                     rates["PgBouncer"]
                 )
                 print(f"{script}: {rates} per second, ratio {ratio:.2f}", flush=True)
                 record(f"{script}: per second", {name: statistics.median(it) for name, it in rates.items()})
+                print(f"{script}: Rung takes {paired_ratio(*costs.values())} of PgBouncer's CPU time")
+                record(f"{script}: CPU µs each", {name: statistics.median(it) for name, it in costs.items()}, is_cost=True)
         finally:
             pgbouncer.kill()
 
@@ -151,6 +159,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin", type=Path, default=BIN)
     parser.add_argument("--clients", type=int, default=5000)
+    parser.add_argument("--pool", choices=["transaction", "session"], default="transaction")
     parser.add_argument("--sessions", type=int, default=50)
     parser.add_argument(
         "--transactions", type=int, default=2, help="per client and round"
@@ -167,7 +176,8 @@ def main() -> None:
     with cluster(options.bin, nodes=3) as rung:
         app = rung.folder / "app"
         app.mkdir()
-        (app / "rung.toml").write_text(MANIFEST.format(sessions=options.sessions))
+        pool = f'pool = "transaction"\npool_size = {options.sessions}'
+        (app / "rung.toml").write_text(MANIFEST.format(pool=pool * (options.pool == "transaction")))
         rung.ctl("deploy", str(app))
         wait_for(
             "the replicas",

@@ -62,6 +62,12 @@ def record(measurement: str, values: dict[str, float], *, is_cost: bool = False)
             print(json.dumps([measurement, values, is_cost]), file=file)
 
 
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of all threads of a process, including those that have exited."""
+    # Linux encodes the clock of clock_getcpuclockid(3) like this.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 class Node:
     def __init__(self, folder: Path, name: str, address: str, options: Sequence[str], prefix: Sequence[str] = ()) -> None:
         self.folder, self.name, self.address, self.prefix = folder, name, address, prefix
@@ -100,9 +106,7 @@ class Node:
         return result.stdout
 
     def cpu_seconds(self) -> float:
-        """The CPU time of all threads of `rungd`, including those that have exited."""
-        # Linux encodes the clock of clock_getcpuclockid(3) like this.
-        return time.clock_gettime(~self.process.pid << 3 | 2)
+        return cpu_seconds(self.process.pid)
 
     def memory_mib(self, field: str = "VmRSS") -> float:
         lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
