@@ -163,7 +163,7 @@ fn place(
             // Only a primary can reach the other shards.
             _ if shard.citus_major.is_some() => None,
             true => Some(me),
-            false if leads => None,
+
             false => nearby_replica(me, streaming, state),
         },
         copy: follows.then(socket),
