@@ -145,6 +145,10 @@ impl Config {
         self.env.insert(name.to_owned(), format!("{{ from = \"{from}\"{option} }}"));
     }
 
+    pub fn template(&mut self, name: &str, template: &str) {
+        self.env.insert(name.to_owned(), format!("{{ template = \"{template}\" }}"));
+    }
+
     /// Has the first deploy generate a secret.
     pub fn generate(&mut self, name: &str, length: u32) {
         self.env.insert(name.to_owned(), format!("{{ random = {length} }}"));

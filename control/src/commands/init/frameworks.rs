@@ -86,10 +86,36 @@ fn rails_database(project: &Project, config: &mut Config) {
         config
             .variables
             .extend(Pattern::new("[A-Z_]+").all(&project.text(FILE)).map(str::to_owned));
+        further_databases(project, &project.text(FILE), config);
         if !project.source.has(FILE) {
             let text = "# DATABASE_URL provides the rest.\nproduction:\n  adapter: postgresql\n";
             config.files.insert(FILE.into(), text.into());
         }
+    }
+}
+
+/// Rails 8 has a database for each of Solid Cache, Solid Queue and Solid Cable. Each becomes a schema
+/// of the app's database, so that it needs no servers of its own.
+fn further_databases(project: &Project, databases: &str, config: &mut Config) {
+    let production = find(r"(?s)^production:(.*?)(?:^\S|\z)", databases).unwrap_or_default();
+    let mut names = Vec::from_iter(Pattern::new(r"^  (\w+):").all(production));
+    let is_further = |name: &&str| ["cache", "queue", "cable"].contains(name);
+    if !names.contains(&"primary") || !names.iter().any(is_further) {
+        return;
+    }
+    names.retain(is_further);
+    for name in &names {
+        let url = format!("${{DATABASE_URL}}?options=-csearch_path%3D{name}");
+        config.template(&format!("{}_DATABASE_URL", name.to_ascii_uppercase()), &url);
+    }
+    let schemas = names.iter().map(|name| format!("CREATE SCHEMA IF NOT EXISTS {name};"));
+    config.release = Some(format!(
+        "bundle exec ruby -rpg -e 'PG.connect(ENV.fetch(%q(DATABASE_URL))).exec(%q({}))' && \
+         bundle exec rails db:prepare",
+        String::from_iter(schemas)
+    ));
+    if names.contains(&"queue") && project.has("bin/jobs") {
+        config.workers.insert("jobs".into(), "bundle exec ruby bin/jobs".into());
     }
 }
 
