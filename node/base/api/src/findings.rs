@@ -65,7 +65,12 @@ impl Finding {
 
 /// The app in the name of a store, such as `redis/shop`, or `shop#1` for a shard on PostgreSQL.
 pub fn store_owner(store: &str) -> &str {
-    without_shard(store.rsplit_once('/').map_or(store, |(_, name)| name))
+    app_of_database(without_shard(store.rsplit_once('/').map_or(store, |(_, name)| name)))
+}
+
+/// The app of a further database, whose name is `APP_NAME`. Other names have no underscore.
+pub fn app_of_database(name: &str) -> &str {
+    name.split_once('_').map_or(name, |(app, _)| app)
 }
 
 fn without_shard(store: &str) -> &str {

@@ -63,6 +63,8 @@ pub struct Grant {
 impl Grant {
     /// Whether `apps` has the name, or a pattern that matches it.
     pub fn covers_app(&self, app: &str) -> bool {
+        // An app's further databases are part of it.
+        let app = if app.contains('/') { app } else { crate::app_of_database(app) };
         // Other characters occur in the names of internal stores.
         let is_plain = |rest: &str| rest.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
         self.apps.iter().any(|granted| match granted.strip_suffix('*') {

@@ -30,6 +30,7 @@ mod redis;
 mod routing;
 mod runs;
 mod services;
+mod stores;
 mod volume;
 mod web;
 mod workers;
@@ -48,6 +49,7 @@ pub use routing::{Balance, Rate, Routing};
 pub use rung_api::PlannedMount;
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use services::{Service, ServiceLink};
+pub use stores::{LinkedStore, SharedStores, StoreLink, check_database_name};
 pub use volume::Volume;
 pub use web::{Serve, Strategy, Web};
 pub use workers::{MAX_WORKERS, Queue, Worker};
@@ -91,6 +93,9 @@ pub struct Manifest {
     /// Whether `[db] login` names the owner, who bypasses policies. `db_login` is then `None`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub db_login_is_owner: bool,
+    /// Attached stores, further databases, and who may attach its stores. Since format 22.
+    #[serde(default, skip_serializing_if = "SharedStores::is_empty")]
+    pub stores: SharedStores,
     /// Its cache, if it asks for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<Cache>,
@@ -200,8 +205,8 @@ impl Manifest {
 
     /// The queues that the app needs, if any.
     pub fn queues(&self) -> Option<Queue> {
-        self.queue
-            .or_else(|| (!self.workers.is_empty() && self.project.is_none()).then(Queue::default))
+        let is_implied = !self.workers.is_empty() && self.project.is_none();
+        self.queue.or_else(|| (is_implied && !self.attaches(Role::Queue)).then(Queue::default))
     }
 
     /// Its bucket, if the cluster stores it.
@@ -224,7 +229,8 @@ impl Manifest {
     /// The format that a cluster must have for this, or 1 if the previous release knows all of it.
     /// Its nodes refuse unknown keys of a `rung.toml`, and drop them from a record.
     pub fn format(&self) -> u32 {
-        if self.persist_files.is_some() || self.db_login_is_owner { 22 } else { 1 }
+        let is_new = self.persist_files.is_some() || self.db_login_is_owner;
+        if is_new || !self.stores.is_empty() { 22 } else { 1 }
     }
 }
 
@@ -374,15 +380,15 @@ fn check_length(length: usize) -> Result<(), ManifestError> {
 /// start without one.
 pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     check_length(text.len())?;
-    let mut raw: RawManifest = toml::from_str(text).map_err(|error| ManifestError {
-        line: error.span().map(|span| line_of(text, span.start)),
-        message: error.message().to_owned(),
-    })?;
+    let reader = Reader(text);
+    let mut root = toml::de::DeTable::parse(text).map_err(|error| reader.error(&error))?;
+    let stores = stores::take(reader, root.get_mut())?;
+    let raw = RawManifest::deserialize(toml::de::Deserializer::from(root));
+    let mut raw = raw.map_err(|error| reader.error(&error))?;
     let at = |offset: usize, message: String| ManifestError {
         line: Some(line_of(text, offset)),
         message,
     };
-    let reader = Reader(text);
     reader.read(&raw.name, |name| check_name(name))?;
     let whole = |message: &str| ManifestError { line: None, message: message.to_owned() };
     let has_background = !raw.worker.is_empty() || !raw.cron.is_empty() || raw.project.is_some();
@@ -409,7 +415,8 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     let env_random = random::take(reader, &mut raw.env)?;
     let env_required = random::take_required(reader, &mut raw.env)?;
     let (env, env_refs) = env::env(reader, raw.env)?;
-    let metrics = metrics::metrics(text, raw.metrics, raw.db.is_some())?;
+    let has_database = raw.db.is_some() || stores.links.contains_key("db");
+    let metrics = metrics::metrics(text, raw.metrics, has_database)?;
     let db_login =
         raw.db.as_ref().map_or(Ok(None), |db| db::login_of(reader, db, raw.name.get_ref()))?;
     let db_login_is_owner = db_login.as_ref() == Some(raw.name.get_ref());
@@ -436,6 +443,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
         db: db.transpose()?,
         db_login: db_login.filter(|_| !db_login_is_owner),
         db_login_is_owner,
+        stores,
         cache: raw.cache.map(|raw| cache::cache(text, raw)).transpose()?,
         redis: raw.redis.map(|raw| redis::redis(reader, &raw)).transpose()?,
         queue: raw.queue.map(|raw| workers::queue(text, raw)).transpose()?,
@@ -460,6 +468,7 @@ pub fn parse_manifest(text: &str) -> Result<Manifest, ManifestError> {
     manifest.check_static()?;
     manifest.check_service()?;
     manifest.check_backlogs()?;
+    manifest.check_stores()?;
     Ok(manifest)
 }
 

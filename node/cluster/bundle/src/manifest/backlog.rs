@@ -95,7 +95,8 @@ impl Manifest {
             return Ok(());
         };
         let section = if backlog.role() == Role::Db { "[db]" } else { "[redis]" };
-        let message = format!("the backlog of [worker.{name}] needs the section {section}");
+        let message =
+            format!("the backlog of [worker.{name}] needs the section {section}, without `of`");
         Err(ManifestError { line: None, message })
     }
 }

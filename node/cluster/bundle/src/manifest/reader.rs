@@ -20,6 +20,11 @@ impl Reader<'_> {
         read(value.get_ref()).map_err(|message| ManifestError { line: line(), message })
     }
 
+    pub fn error(self, error: &toml::de::Error) -> ManifestError {
+        let line = error.span().map(|span| super::line_of(self.0, span.start));
+        ManifestError { line, message: error.message().to_owned() }
+    }
+
     pub fn optional<T, R>(
         self,
         value: &Option<Spanned<T>>,
