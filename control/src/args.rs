@@ -51,7 +51,7 @@ pub use self::cdn::CdnCommand;
 pub use self::certificates::CertCommand;
 pub use self::dashboard::DashboardArguments;
 pub use self::data_centers::{ChaosCommand, DcCommand, LinkArguments};
-pub use self::databases::DbCommand;
+pub use self::databases::{DbCommand, ForkArguments};
 pub use self::db_import::DbImportArguments;
 pub use self::db_roles::{DbLoginCommand, DbRoleCommand, DbRoleName, NewDbRole};
 pub use self::db_upgrade::DbUpgradeArguments;

@@ -12,6 +12,25 @@ use super::{
 };
 use crate::deletion::Countdown;
 
+#[derive(clap::Args, Debug)]
+pub struct ForkArguments {
+    /// Database name
+    pub database: String,
+    /// The name of the fork
+    pub name: String,
+    /// Recovery target: latest, or a time such as 2026-11-29T12:00:00Z
+    #[arg(long, value_name = "MOMENT", default_value = "latest", value_parser = parse_moment)]
+    pub at: ArchiveMoment,
+    /// Delete the fork after this time
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = super::parse_duration)]
+    pub expires: std::time::Duration,
+    /// Show the plan without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub patience: Patience,
+}
+
 #[derive(Subcommand, Debug)]
 pub enum DbCommand {
     /// List databases with their primaries and replicas
@@ -116,6 +135,10 @@ pub enum DbCommand {
         #[command(flatten)]
         countdown: Countdown,
     },
+    /// Create a temporary database from a moment of the cluster's backup
+    #[command(after_help = "The fork has its own password, and no app uses it.\n\n\
+        Example:\n  ctl db fork shop shop-noon --at 2026-11-29T12:00:00Z")]
+    Fork(ForkArguments),
     /// Recover a database from its surviving replicas after a majority is permanently lost
     #[command(
         after_help = "Without --accept-data-loss --confirm-fenced, this only shows which replica would\n\

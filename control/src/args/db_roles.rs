@@ -12,12 +12,21 @@ pub enum DbLoginCommand {
         /// Database name
         database: String,
     },
-    /// Create a login, or give a password to an existing role
+    /// Create a login, give a password to an existing role, or replace the limits of a login
     #[command(
         after_help = "Without options, a new login has only the privileges that you GRANT to it.\n\n\
         Examples:\n  ctl db login add shop reports --read-only\n  ctl db url shop --login reports"
     )]
-    Add(NewDbRole),
+    Add {
+        #[command(flatten)]
+        role: NewDbRole,
+        /// The most connections that it may have on each server; 0 removes the limit
+        #[arg(long, value_name = "COUNT")]
+        connections: Option<u32>,
+        /// The statement timeout of its sessions, such as 60s
+        #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
+        timeout: Option<std::time::Duration>,
+    },
     /// Replace the password of a login, and close its connections
     #[command(after_help = "Example:\n  ctl db login rotate shop reports")]
     Rotate(DbRoleName),

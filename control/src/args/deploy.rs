@@ -56,7 +56,10 @@ pub struct Variant {
     /// The private service that it calls for an entry of `[services]`; can be repeated
     #[arg(long, value_name = "VARIABLE=APP", requires = "name")]
     pub service: Vec<String>,
-    /// Let it use the same outside database, Redis or broker as the original
+    /// The app whose store it attaches for a section with `of`; can be repeated
+    #[arg(long, value_name = "SECTION=APP", requires = "name")]
+    pub attach: Vec<String>,
+    /// Let it use the same attached stores, and outside database, Redis or broker, as the original
     #[arg(long, requires = "name")]
     pub share_stores: bool,
     /// Remove the app and its data this long after the deploy, such as 7d; only for a new app or a

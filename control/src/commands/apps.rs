@@ -117,10 +117,13 @@ async fn remove_with_data(
             // Its processes may have written more before they stopped.
             flush().await?;
         }
-        match status.db.iter().any(|shard| shard.database == app) {
-            true => databases::last_backup(client, &app).await.map(Some),
-            false => Ok(None),
+        let mut paths = Vec::new();
+        let is_own = |it: &&str| !it.contains('/') && rung_api::app_of_database(it) == app;
+        let names = status.db.iter().map(|shard| shard.database.as_str()).filter(is_own);
+        for database in std::collections::BTreeSet::from_iter(names) {
+            paths.push(databases::last_backup(client, database).await?);
         }
+        Ok::<_, Failure>((!paths.is_empty()).then(|| paths.join(" and ")))
     };
     let backup = tokio::select! {
         backup = back_up => backup?,

@@ -149,6 +149,7 @@ pub async fn run(screen: &Screen, client: &Client, command: DbCommand) -> Result
                 screen.note("`ctl db terminate DATABASE SESSION` closes a session");
             }
         }
+        DbCommand::Fork(fork) => return Box::pin(super::restore::fork(screen, client, fork)).await,
         DbCommand::Recover(wanted) => return db_recover::recover(screen, client, wanted).await,
         DbCommand::Tail(command) => return db_recover::tail(screen, client, command).await,
         DbCommand::Login(command) => return Box::pin(roles::login(screen, client, command)).await,

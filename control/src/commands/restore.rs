@@ -1,10 +1,10 @@
 //! `ctl backup restore`.
 
-use rung_api::endpoints::{GetBackupStatus, RestoreApp};
+use rung_api::endpoints::{ForkDatabase, GetBackupStatus, RestoreApp};
 use rung_api::{AppRestoreRequest, ArchiveMoment, ChangeAnswer};
 use rung_proto::{Code, Failure};
 
-use crate::args::RestoreArguments;
+use crate::args::{ForkArguments, RestoreArguments};
 use crate::client::Client;
 use crate::deadline::Deadline;
 use crate::deletion::Deletion;
@@ -17,16 +17,7 @@ pub async fn run(
     client: &Client,
     args: RestoreArguments,
 ) -> Result<Exit, Trouble> {
-    let at_ms = match args.at {
-        ArchiveMoment::Latest => None,
-        ArchiveMoment::Time(ms) => Some(ms),
-        ArchiveMoment::Position(_) => {
-            let failure = Failure::new(Code::Usage, "an app cannot be restored to a position")
-                .because("log positions are specific to each of its stores")
-                .next("specify a time such as 2026-11-29T12:00:00Z");
-            return Err(failure.into());
-        }
-    };
+    let at_ms = time_of(args.at)?;
     if args.accept_data_loss {
         let name = args.name.as_ref().unwrap_or(&args.app);
         let deletion = Deletion::AppRestore { name, only_lost: args.only_lost };
@@ -41,6 +32,7 @@ pub async fn run(
         confirm_fenced: args.confirm_fenced,
         variables: args.variables,
         share_stores: args.share_stores,
+        ttl_ms: None,
         dry_run: args.dry_run,
         requested_by: mutation::requested_by(),
     };
@@ -55,6 +47,37 @@ pub async fn run(
         screen.note(&format!("`ctl backup resume {name}` starts its workers and cron jobs"));
     }
     Ok(exit)
+}
+
+pub async fn fork(screen: &Screen, client: &Client, args: ForkArguments) -> Result<Exit, Trouble> {
+    let request = AppRestoreRequest {
+        app: args.database,
+        at_ms: time_of(args.at)?,
+        name: Some(args.name.clone()),
+        ttl_ms: Some(u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX)),
+        dry_run: args.dry_run,
+        requested_by: mutation::requested_by(),
+        ..AppRestoreRequest::default()
+    };
+    let answer = client.call(ForkDatabase, &request).await?;
+    if request.dry_run {
+        return Ok(show_plan(screen, &answer));
+    }
+    let exit = mutation::conclude(screen, client, answer, Deadline::start(args.patience)).await?;
+    screen.note(&format!("`ctl db url {}` prints its URL", args.name));
+    Ok(exit)
+}
+
+fn time_of(moment: ArchiveMoment) -> Result<Option<u64>, Failure> {
+    match moment {
+        ArchiveMoment::Latest => Ok(None),
+        ArchiveMoment::Time(ms) => Ok(Some(ms)),
+        ArchiveMoment::Position(_) => {
+            Err(Failure::new(Code::Usage, "an app cannot be restored to a position")
+                .because("log positions are specific to each of its stores")
+                .next("specify a time such as 2026-11-29T12:00:00Z"))
+        }
+    }
 }
 
 fn show_plan(screen: &Screen, answer: &ChangeAnswer) -> Exit {

@@ -182,7 +182,11 @@ pub fn top(top: &DatabaseTop) -> Vec<Table> {
         ]);
     }
     let reads = (!top.replica_reads.is_empty()).then(|| replica_reads(top));
-    let rest = [statements, postgres_statements(top), slow, past_blockers(top)];
+    let mut logins = Table::new(&["LOGIN", "CONNECTIONS"]);
+    for (login, connections) in &top.clients {
+        logins.row(vec![login.as_str().into(), connections.to_string().into()]);
+    }
+    let rest = [logins, statements, postgres_statements(top), slow, past_blockers(top)];
     [sessions(&top.sessions), nodes].into_iter().chain(reads).chain(rest).collect()
 }
 

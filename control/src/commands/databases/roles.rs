@@ -1,7 +1,7 @@
 //! `ctl db login` and `ctl db role`.
 
 use rung_api::endpoints::ListDatabaseRoles;
-use rung_api::{Change, RoleAccess, RoleChange};
+use rung_api::{Change, LoginLimits, RoleAccess, RoleChange};
 
 use crate::args::{DbLoginCommand, DbRoleCommand, DbRoleName, NewDbRole};
 use crate::client::Client;
@@ -16,7 +16,12 @@ pub async fn login(
 ) -> Result<Exit, Trouble> {
     let (role, change) = match command {
         DbLoginCommand::Ls { database } => return list(screen, client, &database, true).await,
-        DbLoginCommand::Add(new) => addition(new, true),
+        DbLoginCommand::Add { role, connections, timeout } => {
+            // PostgreSQL's setting has 31 bits.
+            let timeout_ms =
+                timeout.map(|it| i32::try_from(it.as_millis()).unwrap_or(i32::MAX).unsigned_abs());
+            addition(role, Some(LoginLimits { connections, timeout_ms }))
+        }
         DbLoginCommand::Rotate(role) => (role, RoleChange::Rotate),
         DbLoginCommand::Rm(role) => (role, RoleChange::RemoveLogin),
     };
@@ -36,7 +41,7 @@ pub async fn role(
 ) -> Result<Exit, Trouble> {
     let (role, change) = match command {
         DbRoleCommand::Ls { database } => return list(screen, client, &database, false).await,
-        DbRoleCommand::Add(new) => addition(new, false),
+        DbRoleCommand::Add(new) => addition(new, None),
         DbRoleCommand::Rm { role, from: None } => (role, RoleChange::Remove),
         DbRoleCommand::Grant { role, to } => (role, RoleChange::Grant { to }),
         DbRoleCommand::Rm { role, from: Some(from) } => (role, RoleChange::Revoke { from }),
@@ -44,13 +49,14 @@ pub async fn role(
     submit(screen, client, role, change).await
 }
 
-fn addition(new: NewDbRole, login: bool) -> (DbRoleName, RoleChange) {
+fn addition(new: NewDbRole, login: Option<LoginLimits>) -> (DbRoleName, RoleChange) {
     let access = match (new.read_only, new.read_write) {
         (true, _) => RoleAccess::ReadOnly,
         (_, true) => RoleAccess::ReadWrite,
         _ => RoleAccess::Granted,
     };
-    (new.role, RoleChange::Add { login, access, no_inherit: new.no_inherit })
+    let (login, limits) = (login.is_some(), login.unwrap_or_default());
+    (new.role, RoleChange::Add { login, access, no_inherit: new.no_inherit, limits })
 }
 
 async fn submit(
@@ -71,12 +77,22 @@ async fn list(
 ) -> Result<Exit, Trouble> {
     let mut roles = client.fetch(ListDatabaseRoles::new(database)).await?;
     roles.retain(|role| role.login || !only_logins);
-    let mut table = Table::new(&["NAME", "LOGIN", "ACCESS", "INHERITS", "MEMBER OF"]);
+    let mut table = Table::new(&["NAME", "LOGIN", "ACCESS", "INHERITS", "MEMBER OF", "LIMITS"]);
     let word = |is_true| if is_true { "yes" } else { "no" };
     for role in &roles {
         let groups = Vec::from_iter(role.member_of.iter().map(String::as_str)).join(", ");
-        let cells =
-            [&*role.name, word(role.login), role.access.name(), word(!role.no_inherit), &groups];
+        let connections =
+            role.limits.connections.filter(|it| *it > 0).map(|it| format!("{it} connections"));
+        let timeout = role.limits.timeout_ms.filter(|it| *it > 0).map(|it| format!("{it} ms"));
+        let limits = Vec::from_iter(connections.into_iter().chain(timeout)).join(", ");
+        let cells = [
+            &*role.name,
+            word(role.login),
+            role.access.name(),
+            word(!role.no_inherit),
+            &groups,
+            &limits,
+        ];
         table.row(cells.map(Into::into).into());
     }
     screen.show(

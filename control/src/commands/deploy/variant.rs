@@ -57,6 +57,12 @@ pub fn select(path: &Path, variant: &Variant, is_image: bool) -> Result<Selected
         if let Some(name) = &variant.name {
             notes = rename(&mut table, &original, name, &variant.domain)?;
             relink(&mut table, &original, name, &variant.service)?;
+            reattach(&mut table, &original, variant)?;
+        }
+        // TOML omits the header of a table that has only further tables.
+        if let Some((db, own)) = section(&mut table, "db").zip(original.db) {
+            let has_only_further = !db.is_empty() && db.values().all(Value::is_table);
+            db.extend(has_only_further.then(|| ("replicas".to_owned(), own.replicas.into())));
         }
         if let Some(time) = &variant.expires {
             table.insert("expires".to_owned(), time.as_str().into());
@@ -136,6 +142,22 @@ fn replace_hosts(text: &str, hosts: &[String], new: &str) -> String {
         [if is_host { new } else { word }, &part[word.len()..]]
     });
     words.collect()
+}
+
+/// Requires a choice for each attached store, because it holds the data of production.
+fn reattach(table: &mut Table, original: &Manifest, variant: &Variant) -> Result<(), Failure> {
+    let mut open = Vec::from_iter(original.linked_stores().filter(|it| it.is_attached()));
+    for choice in &variant.attach {
+        let (name, app) = choice.split_once('=').unwrap_or_default();
+        let found = open.extract_if(.., |it| it.section == name).next();
+        let target = found.and_then(|_| name.split('.').try_fold(&mut *table, section));
+        let unknown = || usage(format!("{choice:?} is not SECTION=APP for a section with `of`"));
+        target.ok_or_else(unknown)?.insert("of".to_owned(), app.into());
+    }
+    let Some(shared) = open.first().filter(|_| !variant.share_stores) else { return Ok(()) };
+    let (section, owner) = (shared.section, &shared.owner);
+    Err(usage(format!("its [{section}] would be the store of {owner}, as for {}", original.name))
+        .next(format!("add --attach {section}=OTHER, or --share-stores")))
 }
 
 /// Requires a choice for each service, because one may hold the original's data.

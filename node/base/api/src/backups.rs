@@ -165,6 +165,9 @@ pub struct AppRestoreRequest {
     /// Whether a copy starts even if it has the URL of one of the original's outside stores.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub share_stores: bool,
+    /// For a fork: how long after its creation it is deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
     pub dry_run: bool,
     pub requested_by: String,
 }

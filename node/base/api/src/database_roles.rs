@@ -39,6 +39,8 @@ pub struct DatabaseRole {
     /// Whether it has the privileges of `member_of` only after `SET ROLE`.
     pub no_inherit: bool,
     pub member_of: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "LoginLimits::is_empty")]
+    pub limits: LoginLimits,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -90,6 +92,9 @@ pub enum RoleChange {
         login: bool,
         access: RoleAccess,
         no_inherit: bool,
+        /// Unless empty, they replace those of an existing login.
+        #[serde(default, skip_serializing_if = "LoginLimits::is_empty")]
+        limits: LoginLimits,
     },
     /// Replaces its password.
     Rotate,
@@ -102,4 +107,20 @@ pub enum RoleChange {
     Revoke {
         from: String,
     },
+}
+
+/// What a further login may use. For each limit, 0 means none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoginLimits {
+    /// On each server.
+    pub connections: Option<u32>,
+    /// The `statement_timeout` with which its sessions begin.
+    pub timeout_ms: Option<u32>,
+}
+
+impl LoginLimits {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }

@@ -75,7 +75,7 @@ pub use certificates::{
 pub use changes::{Change, ChangeAnswer, ChangeRequest, Consent, DataGuard, Rebalance};
 pub use chaos::{ChaosDone, Fault, FaultRequest};
 pub use cron::{CronJob, FinishedRun};
-pub use database_roles::{DatabaseRole, RoleAccess, RoleChange, RoleNameError};
+pub use database_roles::{DatabaseRole, LoginLimits, RoleAccess, RoleChange, RoleNameError};
 pub use databases::{
     BackupDone, BackupRequest, DatabaseReplica, DatabaseShard, DatabaseTop, DatabaseUrl, Engine,
     HotKey, HotKeys, MoveDone, MoveRequest, ReplicaReads, RestoreDone, SlowStatement, SqlNode,
@@ -83,7 +83,7 @@ pub use databases::{
 };
 pub use dns::{DnsChange, DnsDiff, DnsRead, DnsRecord, DnsServerName, DnsText, DnsZone};
 pub use files::{BucketAccess, BucketInfo};
-pub use findings::{Finding, Severity, store_owner};
+pub use findings::{Finding, Severity, app_of_database, store_owner};
 pub use geo::{Coordinates, CoordinatesError, DcLocation, GeoDatabase, GeoRouting};
 pub use history::{Gap, History, HistoryQuery, Incident, Marker, Series, Traffic};
 pub use logs::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, LoggedRequest};

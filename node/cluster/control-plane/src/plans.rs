@@ -14,6 +14,7 @@ use crate::state::{AppRecord, NodeRecord, Pin, ReleaseRecord, State};
 mod adoption;
 mod alerts;
 mod apps;
+mod attachments;
 mod backups;
 mod blocking;
 mod certificates;
@@ -79,6 +80,11 @@ pub struct Prepared {
     pub verifiers: Verifiers,
     /// The same for further logins of the change's database.
     pub logins: crate::state::logins::Logins,
+    /// New passwords of the app's further databases, and of its logins at attached ones.
+    pub databases: BTreeMap<String, DatabaseCredentials>,
+    /// For a rotation or a removal: the other apps that use an affected password, each with the
+    /// variables that it has afterwards.
+    pub users: BTreeMap<String, (crate::state::sealed::Sealed, Vec<String>)>,
     /// The sealed key of a certificate, ACME account, or secrets of a backup target.
     pub secret: Option<crate::state::sealed::Sealed>,
     /// For a deploy: those of the current release and of the new one.
@@ -90,6 +96,12 @@ pub struct Prepared {
     pub guard: rung_api::DataGuard,
     /// For a restored copy: the names of the variables that lead to the original's stores.
     pub shared_stores: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct DatabaseCredentials {
+    pub verifier: Option<String>,
+    pub logins: crate::state::logins::Logins,
 }
 
 /// The decrypted settings of Compose services, by the name of their sealed variable.
@@ -128,7 +140,9 @@ pub fn plan(
         Change::Restart { app } => restart::restart(app, prepared, state, view),
         Change::SetRedisUrl { app, bare } => redis_urls::set(app, *bare, prepared, state, view),
         Change::RotatePasswords { app } => rotation::rotate(app, prepared, state, view),
-        Change::RemoveApp { app } => apps::remove_app(app, state),
+        Change::RemoveApp { app } => {
+            attachments::removal(apps::remove_app(app, state)?, app, &prepared, state)
+        }
         Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),
         Change::SetBlocked { app, networks, on } => blocking::set(app, networks, *on, state),
         Change::ScaleWeb { app, count } => scale::web(app.as_deref(), *count, state, view),
@@ -198,7 +212,7 @@ pub fn plan(
             databases::create(name, Some(Engine::Postgres), Some(*locale), verifier, state, view)
         }
         Change::DatabaseRole { database, name, change } => {
-            database_roles::change(database, name, change, &prepared.logins, state)
+            database_roles::change(database, name, change, &prepared, state)
         }
         Change::ConfigureDatabase { database, set, reset } => {
             database_settings::configure(database, set, reset, state, view)
@@ -208,9 +222,11 @@ pub fn plan(
             database_upgrade::plan(database, *change, state, view)
         }
         Change::RemoveAppAndData { app, backup } => {
+            attachments::refuse_users(app, &prepared)?;
             apps::remove_app_and_data(app, backup.as_deref(), state)
         }
         Change::RemoveDatabase { name, backup } => {
+            attachments::refuse_users(name, &prepared)?;
             databases::remove(name, backup.as_deref(), state)
         }
         Change::RemoveVolume { app, accept_data_loss } => {

@@ -1,6 +1,7 @@
 //! What the state and the nodes' reports imply: which replicas count, what can be lost, and how
 //! much capacity is left.
 
+pub mod attachments;
 pub mod backlogs;
 pub mod bindings;
 pub mod capacity;

@@ -1,5 +1,6 @@
 //! The sender of a request, and the checks of its rights that depend on the request's body.
 
+use rung_api::endpoints::RestoreApp;
 use rung_api::endpoints::{BackupApi, DbApi};
 use rung_api::{ChangeRequest, Operator};
 use rung_proto::{Failure, Role};
@@ -60,8 +61,8 @@ impl Caller {
             (_, Some(BackupApi::ClaimBackupTarget(it))) => {
                 self.require(access::of_backup_target(&request.body(&it)?.target))?;
             }
-            (_, Some(BackupApi::RestoreApp(it))) => {
-                let mut restore = request.body(&it)?;
+            (_, Some(BackupApi::RestoreApp(_) | BackupApi::ForkDatabase(_))) => {
+                let mut restore = request.body(&RestoreApp)?;
                 restore.requested_by = self.requester(&restore.requested_by);
                 let body = respond::json_line(&restore).into();
                 return Ok(RoleRequest { body, ..request.clone() });

@@ -25,6 +25,11 @@ pub(crate) async fn answer(
         }
         BackupApi::FlushBackups(it) => respond(&it, &flush(backups).await?),
         BackupApi::StartTrialRestore(it) => respond(&it, &trial(backups).await?),
+        BackupApi::ForkDatabase(it) => {
+            let fork = request.body(&it)?;
+            fork.ttl_ms.ok_or_else(|| Failure::new(Code::Usage, "a fork needs `ttl_ms`"))?;
+            respond(&it, &restore::request(backups, fork).await?)
+        }
         BackupApi::RestoreApp(it) => {
             respond(&it, &restore::request(backups, request.body(&it)?).await?)
         }

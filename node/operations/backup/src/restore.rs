@@ -18,18 +18,20 @@ use rung_api::{AppRestoreRequest, ChangeAnswer};
 use rung_control_plane::plans::no_backups;
 use rung_host::Host;
 use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest, RestoreRequest};
+use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure};
 use rung_repository::Repository;
 use rung_runtime::ChildSpec;
 
-use crate::{Backups, watermarks};
+use crate::{Backups, CatalogStore, watermarks};
 pub use recovery::{ListRanges, Recovery, RecoveryOptions};
 
 pub(crate) fn specs(backups: &Backups) -> Vec<ChildSpec> {
     vec![runner::spec(backups)]
 }
 
-/// Starts or plans the restore of an app from the cluster's own target.
+/// Starts or plans the restore of an app from the cluster's own target. With `ttl_ms`, it is the
+/// fork of a database.
 pub(crate) async fn request(
     backups: &Backups,
     request: AppRestoreRequest,
@@ -43,10 +45,16 @@ pub(crate) async fn request(
         only_lost,
         variables,
         share_stores,
+        ttl_ms,
         dry_run,
         requested_by,
     } = request;
     let (host, repository) = (&backups.host, own_target(backups)?);
+    if ttl_ms.is_some()
+        && name.as_ref().is_none_or(|it| *it == app || host.control.state().has_app_or_store(it))
+    {
+        return Err(Failure::new(Code::AlreadyExists, "a fork needs an unused name"));
+    }
     freshness::flush(backups, &app, at_ms).await?;
     let mut catalogs = selection::Catalogs::list(&repository, at_ms).await?;
     let catalog = selection::catalog_with(&mut catalogs, &app).await?;
@@ -69,15 +77,23 @@ pub(crate) async fn request(
     } else if host.control.state().apps.get(&app).is_some_and(|app| !app.releases.is_empty()) {
         selection::keep_current_release(restore);
     }
+    // A copy has passwords of its own, and an earlier time may have revoked ones.
+    if copy.is_some() || at_ms.is_some() {
+        request.passwords.0.clear();
+    }
+    ttl_ms.map(|ms| selection::fork(&mut request, now_ms().saturating_add(ms))).transpose()?;
+    let restore = &mut request.restore;
     restore.notes.extend(catalogs.fallback.map(|note| format!("warning: {note}")));
     let (watermarks, mut coverage) = (watermarks::load(&repository).await?, Vec::new());
-    for store in selection::stores_of(&catalog, &app) {
+    let is_wanted =
+        |store: &&CatalogStore| restore.stores.iter().any(|it| it.folder == store.folder);
+    for store in selection::stores_of(&catalog, &app).filter(is_wanted) {
         let restorer = backups.restorer(store.kind)?;
         let list = || restorer.ranges(repository.folder(&store.folder));
         let (_, ranges) = consistency::coverage(store, &watermarks, list).await?;
         // A store that has lost its base backup must not block the others.
         if !ranges.is_empty() || restore.stores.len() == 1 {
-            selection::check_time(&store.kind.name_for(&app), &ranges, at_ms)?;
+            selection::check_time(&store.kind.name_for(&store.owner), &ranges, at_ms)?;
         }
         coverage.push((store, ranges));
     }

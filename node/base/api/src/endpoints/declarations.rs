@@ -159,6 +159,9 @@ declare! {
         /// Plans or starts the restore of an app.
         RestoreApp: AppRestoreRequest => ChangeAnswer =
             long_post("roles/control/backup/restore", Admin).audit("request a restore of an app");
+        /// Plans or starts the fork of a database. It needs `name` and `ttl_ms`.
+        ForkDatabase: AppRestoreRequest => ChangeAnswer =
+            long_post("roles/control/backup/fork", Admin).audit("request a fork of a database");
     }
 
     /// Databases

@@ -111,6 +111,10 @@ impl Attempt<'_> {
                 record.postgres.logins.extend(login.clone().map(|it| (name.clone(), it)));
                 record.postgres.logins_index = Some(self.index);
             }
+            DatabaseCommand::SetVerifier { verifier } => record.replace_verifier(verifier.clone()),
+            DatabaseCommand::SetExpiry { expires_ms } => {
+                record.postgres.expires_ms = Some(*expires_ms)
+            }
             DatabaseCommand::RequireLogin { roles } => {
                 record.postgres.restricted_roles = Some(roles.clone());
             }

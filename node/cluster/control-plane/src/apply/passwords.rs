@@ -3,10 +3,10 @@
 use rung_proto::{Code, Failure};
 
 use super::{Attempt, refuse};
+use crate::state::Update;
 use crate::state::bindings::ByRole;
 use crate::state::passwords::PasswordChange;
 use crate::state::rules::{Credential, rules};
-use crate::state::{StoreKind, Update};
 
 impl Attempt<'_> {
     pub(super) fn replace_verifiers(
@@ -24,9 +24,7 @@ impl Attempt<'_> {
             let Some(mut store) = self.machine.state.databases.get(&name).cloned() else {
                 return refuse(Code::NotFound, format!("{name} was removed during the operation"));
             };
-            let previous = std::mem::replace(&mut store.verifier, verifier);
-            store.password.first_verifier.get_or_insert(previous);
-            store.password.is_orphaned = false;
+            store.replace_verifier(verifier);
             self.put(Update::Database(name, Some(Box::new(store))));
         }
         app.password_change =
@@ -36,11 +34,9 @@ impl Attempt<'_> {
     }
 
     pub(super) fn orphan_stores(&mut self, app: &str) {
-        for name in StoreKind::EMBEDDED.map(|kind| kind.name_for(app)) {
-            if let Some(mut store) = self.machine.state.databases.get(&name).cloned() {
-                store.password.is_orphaned = true;
-                self.put(Update::Database(name, Some(Box::new(store))));
-            }
+        for mut store in Vec::from_iter(self.machine.state.app_stores(app).cloned()) {
+            store.password.is_orphaned = true;
+            self.put(Update::Database(store.name.clone(), Some(Box::new(store))));
         }
     }
 }

@@ -178,6 +178,8 @@ pub(super) fn rollback(
     super::projects::check_rollback(app, &record.manifest, accepts_loss)?;
     refuse_covered_domains(name, &record.manifest, state)?;
     crate::queries::services::check_callers(&record.manifest, state)?;
+    crate::queries::attachments::check_callers(&record.manifest, state)?;
+    super::attachments::check_available(&record.manifest, state)?;
     refuse_without_hosts(&record.manifest, state, view)?;
     let drain = drain_ms(app);
     let mut steps = super::volumes::unmount_warnings(&manifest, state);
@@ -314,8 +316,8 @@ pub(super) fn remove_app_and_data(
     backup: Option<&str>,
     state: &State,
 ) -> Result<Planned, Failure> {
-    let mut stores = StoreKind::EMBEDDED.map(|kind| kind.name_for(name)).to_vec();
-    stores.retain(|store| state.databases.contains_key(store));
+    let mut stores = Vec::from_iter(state.app_stores(name).map(|it| it.name.clone()));
+    stores.sort_by_key(|it| state.databases[it].kind.role() != Role::Db);
     let has_volume = state.volumes.contains_key(name);
     let planned = match state.apps.contains_key(name) || (stores.is_empty() && !has_volume) {
         true => remove_app(name, state)?,

@@ -9,7 +9,7 @@ use rung_bundle::Manifest;
 use rung_proto::{Code, Failure};
 
 use super::databases::{database_subject, find_database};
-use super::{Planned, STEP_MS};
+use super::{Planned, Prepared, STEP_MS};
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
 use crate::state::logins::{LoginRecord, Logins, check_login};
@@ -23,17 +23,25 @@ pub(super) fn change(
     database: &str,
     name: &str,
     change: &RoleChange,
-    prepared: &Logins,
+    prepared: &Prepared,
     state: &State,
 ) -> Result<Planned, Failure> {
     check(find_database(Some(database), state)?, name, change)?;
-    let has_login = state.login(database, name).is_some();
+    let (old, new) = (state.login(database, name), prepared.logins.get(name));
+    let has_login = old.is_some();
     let on_server = |what: &str| job(what, database, name, change.clone());
     let (summary, result, steps) = match change {
-        RoleChange::Add { login, .. } => {
+        RoleChange::Add { login, limits, .. } => {
             let mut steps = vec![on_server("create the role")];
-            if *login && !has_login {
-                steps.extend(set_password(database, name, prepared.get(name)));
+            if let Some(old) = old.filter(|it| !limits.is_empty() && it.limits != *limits) {
+                let set = set_login(
+                    database,
+                    name,
+                    Some(&LoginRecord { limits: *limits, ..old.clone() }),
+                );
+                steps.extend(apply_everywhere("set its limits", database, set));
+            } else if *login && !has_login {
+                steps.extend(set_password(database, name, new));
             }
             let what = format!("the {} {name}", if *login { "login" } else { "role" });
             (format!("add {what} to {database}"), format!("{database} has {what}"), steps)
@@ -44,12 +52,16 @@ pub(super) fn change(
         }
         RoleChange::Rotate => {
             refuse_if_used(database, name, state, &format!("run `ctl app rotate {database}`"))?;
+            if !prepared.users.is_empty() {
+                return Ok(Some(super::rotation::rotate_login(database, name, prepared, state)));
+            }
             let what = format!("the password of {name} in {database}");
-            let steps = set_password(database, name, prepared.get(name));
+            let steps = set_password(database, name, new);
             (format!("rotate {what}"), format!("{what} was replaced"), steps)
         }
         RoleChange::RemoveLogin => {
             refuse_if_used(database, name, state, "deploy it with another `[db] login` first")?;
+            super::attachments::refuse_users(&format!("the login {name}"), prepared)?;
             let mut steps = set_password(database, name, None);
             steps.push(on_server("drop the role, unless an object, a policy or a member needs it"));
             let what = format!("the login {name} of {database}");
@@ -83,16 +95,15 @@ pub(super) fn change(
     }))
 }
 
-/// The steps that give a release its `[db] login`, if that needs a password.
+/// The steps that give a release its login at a database, if that needs a password.
 pub(super) fn deploy_steps(
-    manifest: &Manifest,
+    database: &str,
     prepared: &Logins,
+    access: RoleAccess,
     state: &State,
 ) -> Result<Vec<StepRecord>, Failure> {
-    let (database, Some((name, login))) = (&manifest.name, prepared.first_key_value()) else {
-        return Ok(Vec::new());
-    };
-    let change = RoleChange::Add { login: true, access: RoleAccess::Granted, no_inherit: false };
+    let Some((name, login)) = prepared.first_key_value() else { return Ok(Vec::new()) };
+    let change = RoleChange::Add { login: true, access, no_inherit: false, limits: login.limits };
     state.database(database).map(|it| check(it, name, &change)).transpose()?;
     let mut steps = vec![job(&format!("create the login {name}"), database, name, change)];
     steps.extend(set_password(database, name, Some(login)));
@@ -173,9 +184,16 @@ fn job(what: &str, database: &str, name: &str, change: RoleChange) -> StepRecord
 
 fn set_password(database: &str, name: &str, login: Option<&LoginRecord>) -> Vec<StepRecord> {
     let what = if login.is_some() { "set its password" } else { "revoke its password" };
-    let applied = UpgradeWork::LoginsApplied { store: database.to_owned() };
-    vec![
-        StepRecord::new(what, Work::Apply(vec![set_login(database, name, login)]), STEP_MS),
-        StepRecord::new("wait for all nodes", Work::DatabaseUpgrade(applied), STEP_MS),
+    apply_everywhere(what, database, set_login(database, name, login)).into()
+}
+
+fn apply_everywhere(what: &str, database: &str, command: Command) -> [StepRecord; 2] {
+    [
+        StepRecord::new(what, Work::Apply(vec![command]), STEP_MS),
+        StepRecord::new("wait for all nodes", logins_applied(database), STEP_MS),
     ]
+}
+
+pub(super) fn logins_applied(database: &str) -> Work {
+    Work::DatabaseUpgrade(UpgradeWork::LoginsApplied { store: database.to_owned() })
 }

@@ -1,6 +1,6 @@
 //! The plan of a deploy: build, create the stores, run the release command, and roll out.
 
-use rung_api::{Locale, ReleaseSource};
+use rung_api::{Locale, ReleaseSource, RoleAccess};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::Bucket;
 use rung_proto::run::RunKind;
@@ -21,7 +21,17 @@ use crate::state::{AppRecord, ReleaseRecord, State, StoreKind};
 const MAX_SOURCE_CHARS: usize = 256;
 
 pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<Planned, Failure> {
-    let Prepared { release, env, verifiers, logins, executions, adopt, guard, .. } = prepared;
+    let Prepared {
+        release,
+        env,
+        verifiers,
+        logins,
+        databases: linked,
+        executions,
+        adopt,
+        guard,
+        ..
+    } = prepared;
     let mut release =
         release.ok_or_else(|| Failure::new(Code::Internal, "the bundle was not prepared"))?;
     crate::queries::services::resolve_links(&mut release.manifest, state)?;
@@ -53,7 +63,8 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     crate::queries::services::check_callers(manifest, state)?;
     crate::plans::previews::check(manifest, state)?;
     super::projects::check(manifest, state, view)?;
-    if env.is_none() && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
+    let is_unchanged = env.is_none() && linked.is_empty();
+    if is_unchanged && existing.is_some_and(|app| is_deployed(app, &release, state, view)) {
         return Ok(None);
     }
     refuse_without_hosts(manifest, state, view)?;
@@ -62,16 +73,21 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let drain = existing.map_or(0, drain_ms).max(turnover_ms(manifest));
 
     let mut steps = build_steps(manifest, number, state, view)?;
-    let Stores { create: mut initial, waits, new: new_stores } =
+    let Stores { create: mut initial, waits, new: mut new_stores } =
         stores(manifest, &verifiers, state, view)?;
+    let (further, linked_steps) = super::attachments::deploy(manifest, &linked, state, view)?;
+    initial.extend(further);
+    new_stores.extend(linked.keys().filter(|it| state.database(it).is_none()).cloned());
     if !steps.is_empty() && !initial.is_empty() {
         // A failed build leaves no database behind.
         steps.push(apply("create the app's stores", std::mem::take(&mut initial)));
     }
     steps.extend(waits);
-    steps.extend(super::database_roles::deploy_steps(manifest, &logins, state)?);
+    steps.extend(super::database_roles::deploy_steps(&app, &logins, RoleAccess::Granted, state)?);
+    steps.extend(linked_steps);
     let mut subjects = vec![app_subject(&app)];
     subjects.extend((!logins.is_empty()).then(|| databases::database_subject(&app)));
+    subjects.extend(linked.keys().map(|it| databases::database_subject(it)));
     steps.extend(warnings.iter().map(|it| apply(format!("warning: {it}"), Vec::new())));
     if let Some((name, note)) = crate::queries::sandbox::check(manifest, state, view)? {
         steps.insert(0, apply(name, vec![note]));

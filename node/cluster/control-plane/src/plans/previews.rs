@@ -6,9 +6,9 @@ use rung_proto::{Code, Failure};
 
 use crate::plans::{Prepared, plan};
 use crate::queries::view::View;
+use crate::state::State;
 use crate::state::command::Command;
-use crate::state::operation::app_subject;
-use crate::state::{AppRecord, State, StoreKind};
+use crate::state::operation::{NewOperation, app_subject};
 
 /// The pause before a failed removal is started again.
 const RETRY_MS: u64 = 60_000;
@@ -19,9 +19,7 @@ pub(crate) fn check(manifest: &Manifest, state: &State) -> Result<(), Failure> {
     if manifest.ttl_ms.is_none() || app.is_some_and(|app| app.expires_ms.is_some()) {
         return Ok(());
     }
-    let has_store = |kind: &StoreKind| state.databases.contains_key(&kind.name_for(name));
-    let has_data = StoreKind::EMBEDDED.iter().any(has_store) || state.volumes.contains_key(name);
-    if !has_data && app.is_none_or(|app| app.releases.is_empty()) {
+    if !state.has_data(name) && app.is_none_or(|app| app.releases.is_empty()) {
         return Ok(());
     }
     Err(Failure::new(Code::Precondition, format!("{name} cannot become a preview"))
@@ -29,22 +27,29 @@ pub(crate) fn check(manifest: &Manifest, state: &State) -> Result<(), Failure> {
         .next("deploy under a new name with --as"))
 }
 
-/// Starts the removal of one expired preview. A running operation of the app postpones it.
+/// Starts the removal of one expired preview or fork. A running operation of the app postpones it.
 pub(crate) fn removal(state: &State, view: &View) -> Option<Command> {
-    let is_due = |app: &&AppRecord| {
-        app.expires_ms.is_some_and(|at_ms| at_ms <= view.now_ms)
+    let is_due = |name: &str, expires_ms: Option<u64>| {
+        expires_ms.is_some_and(|at_ms| at_ms <= view.now_ms)
             && !state.operations.values().any(|it| {
-                it.kind == "app-remove"
+                ["app-remove", "db-remove"].contains(&&*it.kind)
                     && it.failure.is_some()
-                    && it.subjects.contains(&app_subject(&app.name))
+                    && it.subjects.contains(&app_subject(name))
                     && it.finished_ms.is_some_and(|at_ms| at_ms.abs_diff(view.now_ms) < RETRY_MS)
             })
     };
-    state.apps.values().filter(is_due).find_map(|app| {
-        let change = Change::RemoveAppAndData { app: app.name.clone(), backup: None };
-        let mut operation = plan(&change, Prepared::default(), state, view).ok()??;
-        operation.summary = format!("remove the expired preview {} and its data", app.name);
-        Some(Command::StartOperation(Box::new(operation)))
+    let previews = state.apps.values().filter(|it| is_due(&it.name, it.expires_ms)).map(|it| {
+        let summary = format!("remove the expired preview {} and its data", it.name);
+        (Change::RemoveAppAndData { app: it.name.clone(), backup: None }, summary)
+    });
+    let forks = state.sql_databases().filter(|it| is_due(&it.name, it.postgres.expires_ms));
+    let forks = forks.map(|it| {
+        let summary = format!("remove the expired fork {}", it.name);
+        (Change::RemoveDatabase { name: it.name.clone(), backup: None }, summary)
+    });
+    previews.chain(forks).find_map(|(change, summary)| {
+        let operation = plan(&change, Prepared::default(), state, view).ok()??;
+        Some(Command::StartOperation(Box::new(NewOperation { summary, ..operation })))
     })
 }
 

@@ -65,9 +65,12 @@ pub fn restore(
     let work = Work::RestoreComplete { missing: request.missing.clone() };
     operation.steps.push(StepRecord::new("check that nothing is missing", work, STEP_MS));
     safeguards::empty_cache(&mut operation, &request.name, state);
-    if let Some(names) = &planner.prepared.shared_stores {
-        safeguards::leave_stopped(&mut operation, request, names);
-    }
+    safeguards::keep_copy_apart(
+        &mut operation,
+        request,
+        planner.prepared.shared_stores.as_deref(),
+        state,
+    );
     operation.result.extend(request.notes.iter().map(|note| format!("; {note}")));
     if operation.format() > state.format {
         return Err(formats::not_yet("a restore", &waited_for(state, view)));
@@ -79,7 +82,7 @@ pub fn restore(
 fn only_lost(request: &Restore, state: &State, view: &View) -> Result<Restore, Failure> {
     let name = &request.name;
     let is_lost = |store: &BackedUpStore| {
-        let store = store.kind.name_for(name);
+        let store = store.kind.name_for(&store.owner(name));
         state.backup_folder(&store).is_none() || lost_nodes(&store, state, view).is_some()
     };
     let mut narrowed = Restore { accept_data_loss: true, ..request.clone() };
@@ -130,17 +133,24 @@ impl Planner<'_> {
     }
 
     fn store_name(&self, store: &BackedUpStore) -> String {
-        store.kind.name_for(&self.request.name)
+        store.kind.name_for(&store.owner(&self.request.name))
     }
 
     fn describe(&self, store: &BackedUpStore) -> String {
-        store.kind.describe(&self.request.name)
+        store.kind.describe(&store.owner(&self.request.name))
     }
 
     /// Returns whether the restore replaces something.
     fn check(&self) -> Result<bool, Failure> {
         let Self { request: Restore { name, accept_data_loss, .. }, state, view, .. } = self;
-        rung_bundle::check_name(name).map_err(|why| Failure::new(Code::Usage, why))?;
+        let usage = |why| Failure::new(Code::Usage, why);
+        // Under its own name, a further database can be restored without its app.
+        if *name != self.request.original {
+            rung_bundle::check_name(name).map_err(usage)?;
+        }
+        for store in &self.request.stores {
+            rung_bundle::manifest::check_database_name(&store.owner(name)).map_err(usage)?;
+        }
         if self.existing().is_some_and(|app| app.removing) {
             return Err(Failure::new(Code::Precondition, format!("{name} is being removed"))
                 .next("try again when the removal has finished"));
@@ -158,6 +168,7 @@ impl Planner<'_> {
         }
         if let Some(manifest) = self.manifest() {
             apps::refuse_covered_domains(name, manifest, state)?;
+            crate::queries::attachments::check_callers(manifest, state)?;
             apps::refuse_without_hosts(manifest, state, view)?;
             if crate::decisions::runs::platforms(state, view).is_empty() && manifest.build.is_some()
             {
@@ -395,7 +406,7 @@ impl Planner<'_> {
     }
 
     fn wait_for(&self, store: &BackedUpStore) -> StepRecord {
-        databases::wait_step(&self.request.name, store.kind)
+        databases::wait_step(&store.owner(&self.request.name), store.kind)
     }
 
     fn change(&self, store: &BackedUpStore, change: DatabaseCommand) -> Command {
@@ -413,17 +424,23 @@ impl Planner<'_> {
         (self.state.format >= command.format()).then_some(command)
     }
 
-    fn logins(&self) -> impl Iterator<Item = Command> {
-        let logins = self.prepared.logins.iter();
+    fn logins(&self, database: &str) -> Vec<Command> {
+        let logins =
+            self.prepared.databases.get(database).map_or(&self.prepared.logins, |it| &it.logins);
         logins
-            .map(|(name, it)| super::database_roles::set_login(&self.request.name, name, Some(it)))
+            .iter()
+            .map(|(name, it)| super::database_roles::set_login(database, name, Some(it)))
+            .collect()
     }
 
     fn creation(&self, store: &BackedUpStore) -> Result<Vec<Command>, Failure> {
-        let (kind, role) = (store.kind, store.kind.role());
-        let verifier = self.prepared.verifiers.get(&role).cloned();
-
+        let (kind, role, owner) = (store.kind, store.kind.role(), store.owner(&self.request.name));
+        let further = self.prepared.databases.get(&owner).and_then(|it| it.verifier.as_ref());
+        let verifier = further.or(self.prepared.verifiers.get(&role)).cloned();
         let replicas = self.manifest().and_then(|manifest| match kind {
+            _ if further.is_some() => {
+                Some(manifest.linked_stores().find(|it| it.owner == owner)?.replicas())
+            }
             StoreKind::Database | StoreKind::Postgres => manifest.db.map(|db| db.replicas),
             StoreKind::Queue => manifest.queues().map(|queue| queue.replicas),
             StoreKind::Files => manifest.local_bucket().map(|bucket| bucket.replicas),
@@ -431,8 +448,7 @@ impl Planner<'_> {
             StoreKind::Volume => None,
         });
         let want = replicas.map_or(DEFAULT_COPIES, |replicas| replicas + 1);
-        let mut commands =
-            databases::create_commands(&self.request.name, kind, want, verifier, self.state)?;
+        let mut commands = databases::create_commands(&owner, kind, want, verifier, self.state)?;
         let existing = self.state.databases.get(&self.store_name(store));
         let count = existing.map_or(store.replica_count, |it| it.replica_count);
         commands
@@ -449,7 +465,10 @@ impl Planner<'_> {
         if !store.postgres.settings.is_empty() {
             commands.extend(self.settings(store));
         }
-        commands.extend(self.logins().filter(|_| kind == StoreKind::Postgres));
+        commands.extend(self.logins(&owner).into_iter().filter(|_| kind == StoreKind::Postgres));
+        let expiry =
+            store.postgres.expires_ms.map(|expires_ms| DatabaseCommand::SetExpiry { expires_ms });
+        commands.extend(expiry.map(|change| self.change(store, change)));
         Ok(commands)
     }
 
@@ -471,7 +490,14 @@ impl Planner<'_> {
                 }
             }
         }
-        commands.extend(self.logins());
+        commands.extend(self.logins(name));
+        for (database, it) in &self.prepared.databases {
+            let is_orphaned =
+                self.state.database(database).is_some_and(|it| it.password.is_orphaned);
+            let verifier = it.verifier.clone().filter(|_| is_orphaned);
+            commands.extend(verifier.map(|it| super::attachments::set_verifier(database, it)));
+            commands.extend(self.logins(database));
+        }
         let orphaned = crate::queries::passwords::orphaned_roles(self.state, name);
         let mut verifiers = self.prepared.verifiers.clone();
         verifiers.retain(|role, _| orphaned.contains(role));
@@ -514,7 +540,8 @@ impl Planner<'_> {
             blocked: saved.blocked.iter().copied().collect(),
         };
         // The app uses the stores that it used at the time of the backup.
-        let stores = self.request.stores.iter().map(|store| store.kind.role());
+        let stores = self.request.stores.iter().filter(|it| it.further.is_none());
+        let stores = stores.map(|store| store.kind.role());
         let has_cache = saved.releases.values().any(|it| it.manifest.cache.is_some());
         let roles = Vec::from_iter(stores.chain(has_cache.then_some(rung_proto::Role::Cache)));
         for release in restored.releases.values_mut() {

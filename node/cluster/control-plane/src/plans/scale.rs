@@ -111,6 +111,12 @@ pub(super) fn processes(asked: &Asked, state: &State, view: &View) -> Result<Pla
     if min > max {
         return Err(Failure::new(Code::Usage, format!("{min}..{max} is not a valid range")));
     }
+    let worker = process.and_then(|name| app.manifest()?.workers.get(name));
+    let has_foreign_queues = app.manifest().is_some_and(|it| it.attaches(rung_proto::Role::Queue));
+    if min < max && has_foreign_queues && worker.is_some_and(|it| it.backlog.is_none()) {
+        let what = "workers cannot autoscale on another app's queues";
+        return Err(Failure::new(Code::Precondition, what).next("specify a fixed number"));
+    }
     let scale = Scale { min, max, target_wait_ms: target_wait_ms(asked, process, app)? };
     let (want, chosen) = (app.want(process), app.scale(process));
     let is_so = if min == max { chosen.is_none() && want == min } else { chosen == Some(scale) };

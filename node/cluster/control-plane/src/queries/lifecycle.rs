@@ -148,7 +148,7 @@ fn replicated_store(store: &DatabaseRecord, state: &State, view: &View) -> Store
     let nodes = BTreeSet::from_iter(shards().flat_map(|shard| copies(shard, state)));
     StoreInfo {
         name: store.name.clone(),
-        app: store.owner().to_owned(),
+        app: rung_api::app_of_database(store.owner()).to_owned(),
         state: match () {
             () if store.staging.is_some() || shards().any(|it| !it.founded) => StoreState::Creating,
             () if !shards().all(is_whole) => StoreState::Degraded,

@@ -5,6 +5,8 @@
 //! the password is derived. Entries from before
 //! [`crate::state::passwords::FORMAT`] have none.
 
+use std::collections::BTreeMap;
+
 use rung_proto::{Code, Failure, Role};
 
 use crate::queries::bindings::{bound_roles, credential_name};
@@ -44,6 +46,19 @@ pub fn current_login_name(state: &State, database: &str, login: &str) -> Result<
             .next(format!("`ctl db login add {database} {login}` creates it"))
     })?;
     Ok(login_name(database, login, ids(&record.verifier).next().unwrap_or_default()))
+}
+
+/// The verifiers of an app or a database, with those of its further databases and logins. Each is
+/// under the name from which its password is derived, without the ID.
+pub fn credentials<'a>(state: &'a State, owner: &'a str) -> BTreeMap<String, &'a str> {
+    let own = Role::ALL.into_iter().filter_map(|role| Some((role, verifier(state, role, owner)?)));
+    let mut all = BTreeMap::from_iter(own.map(|(role, it)| (credential_name(role, owner), it)));
+    for store in state.app_stores(owner).chain(state.database(owner)) {
+        let logins = store.postgres.logins.iter();
+        all.extend(logins.map(|(name, it)| (login_name(&store.name, name, ""), &*it.verifier)));
+        all.insert(store.name.clone(), &store.verifier);
+    }
+    all
 }
 
 /// The IDs of those current passwords of an app that have one.

@@ -92,6 +92,7 @@ impl State {
         self.apps.contains_key(name)
             || self.volumes.contains_key(name)
             || self.databases.values().any(|store| store.owner() == name)
+            || self.has_data(name)
     }
 
     /// Whether a running restore has created the store, and may still remove it again.

@@ -103,7 +103,7 @@ generators! { any;
     1 RestartDatabase { database: any.database() }
     1 DatabaseRole {
         database: any.database(), name: "reports".into(),
-        change: rung_api::RoleChange::Add { login: any.flag(), access: Default::default(), no_inherit: false }
+        change: rung_api::RoleChange::Add { limits: Default::default(), login: any.flag(), access: Default::default(), no_inherit: false }
     }
     4 UpgradeDatabase { database: any.database(), change: any.database_upgrade() }
     1 RemoveDatabase { name: any.database(), backup: None }

@@ -257,6 +257,7 @@ impl History {
                         .backups
                         .insert(folder.clone(), self.world.stored_writes(&kind.name_for(name)));
                     BackedUpStore {
+                        further: None,
                         kind,
                         folder,
                         postgres,

@@ -472,6 +472,10 @@ pub enum DatabaseCommand {
     SetLogin { name: String, login: Option<crate::state::logins::LoginRecord> },
     /// Records that an import has policies that restrict these roles.
     RequireLogin { roles: String },
+    /// Replaces the password of a further database.
+    SetVerifier { verifier: String },
+    /// Makes it a fork, which is deleted at that time.
+    SetExpiry { expires_ms: u64 },
     /// A step of a major version upgrade of PostgreSQL.
     Upgrade(UpgradeCommand),
     /// Records the next step of an import, or confirms the current one.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use rung_bundle::Manifest;
+use rung_bundle::manifest::SharedStores;
 use rung_bundle::manifest::Volume;
 use rung_proto::{Code, Failure, Role};
 
@@ -88,6 +89,13 @@ impl Command {
                 Manifest::OWNER_LOGIN_FORMAT
             }
             Command::Database { change: DatabaseCommand::Restart, .. } => DB_RESTART_FORMAT,
+            Command::Database {
+                change: DatabaseCommand::SetVerifier { .. } | DatabaseCommand::SetExpiry { .. },
+                ..
+            } => SharedStores::FORMAT,
+            Command::Database {
+                change: DatabaseCommand::SetLogin { login: Some(it), .. }, ..
+            } if !it.limits.is_empty() => SharedStores::FORMAT,
             Command::SetBareUrl { .. } => super::redis_urls::FORMAT,
             Command::Volume { change: super::VolumeCommand::Inherit { .. }, .. } => {
                 Volume::INHERIT_FORMAT

@@ -1,11 +1,11 @@
 //! The further logins of a database on PostgreSQL. Nodes check their passwords; the roles
 //! themselves are in the database's servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use rung_api::RoleAccess;
+use rung_api::{LoginLimits, RoleAccess};
 use rung_bundle::Manifest;
-use rung_proto::{Code, Failure};
+use rung_proto::{Code, Failure, Role};
 use serde::{Deserialize, Serialize};
 
 use super::State;
@@ -21,6 +21,8 @@ pub struct LoginRecord {
     pub verifier: String,
     /// What its role is created with, after a restore to a time before it existed.
     pub access: RoleAccess,
+    #[serde(default, skip_serializing_if = "LoginLimits::is_empty")]
+    pub limits: LoginLimits,
 }
 
 /// Refuses to import a dump with the restricted `roles` while the app connects as the owner.
@@ -57,6 +59,17 @@ pub(crate) fn check_login<T>(
 }
 
 impl State {
+    /// The further logins of a database with which apps connect. `None` if no app uses it.
+    pub fn app_logins(&self, database: &str) -> Option<Vec<String>> {
+        let own = self.apps.get(database).into_iter().flat_map(|app| app.releases.values());
+        let own = own.map(|release| release.manifest.db_login.clone());
+        let linked = self.apps.values().flat_map(|app| app.releases.values());
+        let linked = linked.flat_map(|release| release.manifest.linked_stores());
+        let linked = linked.filter(|it| it.role == Role::Db && it.owner == database);
+        let all = BTreeSet::from_iter(own.chain(linked.map(|it| it.link.login.clone())));
+        (!all.is_empty()).then(|| all.into_iter().flatten().collect())
+    }
+
     pub fn login(&self, database: &str, name: &str) -> Option<&LoginRecord> {
         self.databases.get(database)?.postgres.logins.get(name)
     }

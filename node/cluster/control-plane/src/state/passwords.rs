@@ -19,6 +19,14 @@ impl PasswordHistory {
     }
 }
 
+impl super::DatabaseRecord {
+    pub(crate) fn replace_verifier(&mut self, verifier: String) {
+        let previous = std::mem::replace(&mut self.verifier, verifier);
+        self.password.first_verifier.get_or_insert(previous);
+        self.password.is_orphaned = false;
+    }
+}
+
 /// When an app's verifiers last changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PasswordChange {

@@ -100,7 +100,8 @@ impl State {
     }
 
     /// The data center in whose region each of an app's shards needs a voter.
-    pub fn replica_home(&self, app: &str) -> Option<&str> {
+    pub fn replica_home(&self, owner: &str) -> Option<&str> {
+        let app = rung_api::app_of_database(owner);
         match &self.apps.get(app)?.relocation.destination {
             Some((dc, MovePhase::Copying | MovePhase::Starting)) => Some(dc),
             _ => self.home(app),

@@ -51,6 +51,9 @@ pub struct Restore {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackedUpStore {
+    /// The `NAME` of a further database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub further: Option<String>,
     pub kind: StoreKind,
     /// Where its data is in the target.
     pub folder: String,
@@ -60,6 +63,13 @@ pub struct BackedUpStore {
     /// See [`crate::state::redis_urls`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_bare_url: bool,
+}
+
+impl BackedUpStore {
+    /// The name from which its name and its user follow, when it is restored for `app`.
+    pub fn owner(&self, app: &str) -> String {
+        self.further.as_ref().map_or_else(|| app.to_owned(), |name| format!("{app}_{name}"))
+    }
 }
 
 /// The backup target of another cluster.

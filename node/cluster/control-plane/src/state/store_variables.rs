@@ -85,6 +85,7 @@ impl Store {
         let manifest = &release.manifest;
         let has_own = || !self.own_variables(manifest, env).is_empty();
         match () {
+            () if manifest.attaches(role) => Binding::Unbound,
             () if self.overrides(manifest, state.format) => Binding::Declared,
             () if manifest.uses(role) && !has_own() => Binding::Declared,
             () if role == Role::Files && manifest.bucket.is_some() => Binding::Declared,

@@ -160,7 +160,7 @@ pub struct PostgresRecord {
     /// Whether clients wait for an upgrade.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// When a store that an upgrade has retained is deleted.
+    /// When a store that an upgrade has retained, or a fork on either engine, is deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
     /// The version of Citus that its servers load, once sharding is enabled.
@@ -333,10 +333,13 @@ impl State {
 
     /// Whether an app has a store or a volume. They outlive the app.
     pub fn has_data(&self, app: &str) -> bool {
-        self.volumes.contains_key(app)
-            || StoreKind::EMBEDDED
-                .iter()
-                .any(|kind| self.databases.contains_key(&kind.name_for(app)))
+        self.volumes.contains_key(app) || self.app_stores(app).next().is_some()
+    }
+
+    /// The stores of an app that clients can use, including its further databases.
+    pub fn app_stores<'a>(&'a self, app: &'a str) -> impl Iterator<Item = &'a DatabaseRecord> {
+        let active = self.databases.values().filter(|store| !store.is_inactive());
+        active.filter(move |store| rung_api::app_of_database(store.owner()) == app)
     }
 
     /// The databases that people know, on whichever engine.

@@ -14,10 +14,31 @@ use rung_transport::ServerNames;
 
 /// Derives the password for a credential name: 43 characters that need no escaping in a URL.
 pub fn password(key: &ClusterKey, credential: &str) -> String {
+    let masked = credential.rsplit_once('~').and_then(|(name, mask)| mask_with(key, name, mask));
+    masked.unwrap_or_else(|| fingerprint(key, credential))
+}
+
+/// What to append to a new credential name, so that it yields an earlier password. The result is
+/// that password encrypted with the one-time key of the name, so it need not be secret.
+pub fn suffix_for(key: &ClusterKey, credential: &str, password: &str) -> Option<String> {
+    Some(format!("~{}", mask_with(key, credential, password)?))
+}
+
+fn mask_with(key: &ClusterKey, credential: &str, text: &str) -> Option<String> {
+    let mut bytes = <[u8; 32]>::try_from(BASE64_URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+    bytes.iter_mut().zip(derive(key, credential).as_ref()).for_each(|(byte, mask)| *byte ^= mask);
+    Some(BASE64_URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// A keyed hash of any text, as the password of a name without a suffix is.
+pub fn fingerprint(key: &ClusterKey, text: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(derive(key, text))
+}
+
+fn derive(key: &ClusterKey, credential: &str) -> hmac::Tag {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
     // The label is the same for all roles. Changing it would change every password.
-    let tag = hmac::sign(&key, format!("database password/{credential}").as_bytes());
-    BASE64_URL_SAFE_NO_PAD.encode(tag)
+    hmac::sign(&key, format!("database password/{credential}").as_bytes())
 }
 
 /// The names by which clients find a node: on it, and from elsewhere.

@@ -327,6 +327,9 @@ pub struct RestoreRequest {
     pub restore: Restore,
     /// Those of the backup.
     pub variables: SecretVariables,
+    /// The passwords that new stores and logins get, by credential name without the ID.
+    #[serde(default)]
+    pub passwords: SecretVariables,
     /// For both, see [`rung_api::AppRestoreRequest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choice: Option<rung_api::RestoredVariables>,
@@ -511,7 +514,7 @@ pub struct EnvAnswer {
     /// Identifies the passwords, so that a node does not use cached ones that were replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub password_ids: ByRole,
-    /// The passwords for `[db] login`, by the names from which they are derived.
+    /// The passwords for `[db] login` and for linked stores, by the names from which they are derived.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, String>,
 }

@@ -7,7 +7,7 @@
 mod masks;
 mod secret_cache;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,9 @@ use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use rung_bundle::Manifest;
 use rung_bundle::manifest::project::SEALED_PREFIX;
+use rung_bundle::manifest::{Bucket, LinkedStore};
 use rung_control_plane::State;
+use rung_control_plane::queries::attachments;
 use rung_control_plane::queries::bindings::bound_roles;
 use rung_control_plane::queries::passwords::{current_ids, current_login_name, current_name};
 use rung_control_plane::state::command::Environment;
@@ -34,7 +36,12 @@ const VOTER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A process that is about to start, as one role sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Process<'a> {
+    /// The owner of the store, which is the process's app unless the store is linked.
     pub app: &'a str,
+    /// Whether the store is another app's, so that `login` applies to the release command too.
+    pub is_attached: bool,
+    /// The owner's `[files]`.
+    pub bucket: Option<&'a Bucket>,
     pub instance: InstanceId,
     /// The app's password for this role, if it has one.
     pub password: Option<&'a str>,
@@ -93,6 +100,8 @@ pub struct AppEnvironment<'a> {
     secrets: EnvAnswer,
     login_password: Option<String>,
     addresses: BTreeMap<Role, SocketAddr>,
+    /// Each with its password, and with its owner's `[files]`.
+    linked: Vec<(LinkedStore<'a>, String, Option<&'a Bucket>)>,
     /// The stores whose variables the release does not get.
     unbound: Vec<Role>,
 }
@@ -135,22 +144,43 @@ impl AppEnvironment<'_> {
     fn provided(&self, instance: InstanceId, is_wanted: fn(Role) -> bool) -> Environment {
         let mut variables = Environment::new();
         let providers = self.bindings.providers.read();
-        let bound = providers.iter().filter(|(role, _)| !self.unbound.contains(role));
-        for (role, provider) in bound.filter(|(role, _)| is_wanted(**role)) {
-            let password = self.secrets.passwords.get(role).map(String::as_str);
-            let provided = provider(Process {
-                app: self.app,
-                instance,
-                password,
-                login: self
-                    .manifest
-                    .and_then(|it| it.db_login.as_deref())
-                    .zip(self.login_password.as_deref()),
-                address: self.addresses.get(role).copied(),
-                manifest: self.manifest,
-                variables: &self.secrets.variables,
-            });
-            variables.extend(provided.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        let own = Process {
+            app: self.app,
+            is_attached: false,
+            bucket: self.manifest.and_then(|it| it.bucket.as_ref()),
+            instance,
+            password: None,
+            login: self
+                .manifest
+                .and_then(|it| it.db_login.as_deref())
+                .zip(self.login_password.as_deref()),
+            address: None,
+            manifest: self.manifest,
+            variables: &self.secrets.variables,
+        };
+        let mut add = |role: Role, prefix: &str, process| {
+            let Some(provider) = providers.get(&role).filter(|_| is_wanted(role)) else { return };
+            let provided =
+                provider(Process { address: self.addresses.get(&role).copied(), ..process });
+            variables.extend(
+                provided.into_iter().map(|(name, value)| (prefix.to_owned() + name, value)),
+            );
+        };
+        for role in Role::ALL.into_iter().filter(|role| !self.unbound.contains(role)) {
+            add(role, "", Process { password: self.password(role), ..own });
+        }
+        for (store, password, bucket) in &self.linked {
+            let login = store.link.login.as_deref().map(|login| (login, password.as_str()));
+            let (app, is_attached) = (store.owner.as_str(), store.is_attached());
+            let process = Process {
+                app,
+                is_attached,
+                bucket: *bucket,
+                password: Some(password),
+                login,
+                ..own
+            };
+            add(store.role, &store.prefix(), process);
         }
         variables
     }
@@ -175,10 +205,15 @@ impl Host {
         let is_staged = version != record.env_version;
         let login = record.releases.get(&release).and_then(|it| it.manifest.db_login.as_ref());
         let login = login.map(|name| current_login_name(state, app, name));
+        let linked =
+            record.releases.get(&release).into_iter().flat_map(|it| it.manifest.linked_stores());
+        let linked = linked.map(|it| Ok((attachments::credential(app, &it, state)?, it)));
+        let linked = linked.collect::<Result<Vec<_>, Failure>>()?;
         let is_current = |secrets: &EnvAnswer| {
             secrets.version == version
                 && secrets.password_ids == current_ids(state, app)
                 && login.iter().flatten().all(|name| secrets.logins.contains_key(name))
+                && linked.iter().flat_map(|it| &it.0).all(|name| secrets.logins.contains_key(name))
                 && roles.iter().all(|role| secrets.passwords.contains_key(role))
         };
         // An app without variables and credentials needs no voter.
@@ -211,13 +246,20 @@ impl Host {
             secrets.variables.entry(variable.clone()).or_insert(self.service_url(link)?);
         }
         let (ports, mut addresses) = (&self.offers.client_ports, BTreeMap::new());
-        for &role in secrets.passwords.keys().filter(|role| !unbound.contains(role)) {
+        let own = secrets.passwords.keys().copied().filter(|role| !unbound.contains(role));
+        for role in BTreeSet::from_iter(own.chain(linked.iter().map(|(_, store)| store.role))) {
             // Wait for a server that is starting. A credential alone does not start the cache.
             if role != Role::Cache || manifest.is_some_and(|it| it.uses(role)) {
                 let _ = ports.address(role).await;
             }
             addresses.extend(ports.for_process(role)?.map(|address| (role, address)));
         }
+        let linked = linked.into_iter().map(|(name, store)| {
+            let password = name.and_then(|it| secrets.logins.get(&it).cloned()).unwrap_or_default();
+            let bucket = state.apps.get(&store.owner).and_then(|it| it.manifest()?.local_bucket());
+            (store, password, bucket)
+        });
+        let linked = linked.collect();
         // A build runs before the login exists. It must not get the owner's password instead.
         let login_password = login
             .map(|name| name.ok().and_then(|it| secrets.logins.remove(&it)).unwrap_or_default());
@@ -228,6 +270,7 @@ impl Host {
             secrets,
             login_password,
             addresses,
+            linked,
             unbound,
         })
     }
@@ -327,6 +370,7 @@ mod tests {
             secrets,
             login_password: None,
             addresses: BTreeMap::new(),
+            linked: Vec::new(),
             unbound: Vec::new(),
         };
         assert_eq!(

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod apps;
+mod attachments;
 mod backups;
 mod dns;
 mod operators;
@@ -307,6 +308,10 @@ impl LeaderRequests {
                 Ok(Prepared { env: self.seal_env(app, set, unset)?, ..Prepared::default() })
             }
             Change::Restart { app } | Change::SetRedisUrl { app, .. } => self.prepare_restart(app),
+            Change::RemoveApp { app } | Change::RemoveAppAndData { app, .. } => {
+                self.prepare_app_removal(app)
+            }
+            Change::RemoveDatabase { name, .. } => self.prepare_database_removal(name),
             Change::RotatePasswords { app } => self.prepare_rotation(app),
             Change::DatabaseRole { database, name, change } => {
                 self.prepare_role(database, name, change)

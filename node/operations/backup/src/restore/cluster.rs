@@ -68,8 +68,18 @@ async fn run(backups: &Backups, recovery: &Arc<Recovery>) -> Result<(), Failure>
         host.data.write_json(JOURNAL_FILE, &journal)?;
     }
     let restore = |name| restore_app(Arc::clone(host), Arc::clone(recovery), name);
-    let restores: Vec<_> = names.into_iter().map(restore).collect();
-    let mut outcomes = stream::iter(restores).buffer_unordered(CONCURRENT_APPS);
+    // Apps with attachments follow the others, whose stores may take long to fill.
+    let attaches = |name: &String| {
+        let app = recovery.catalog.apps.get(name);
+        app.is_some_and(|app| app.linked_stores().any(|it| it.is_attached()))
+    };
+    let (later, first): (Vec<_>, Vec<_>) = names.into_iter().partition(attaches);
+    let [first, later] = [first, later].map(|names| {
+        // These may wait for each other, so all of them run at once.
+        let limit = if names.first().is_some_and(attaches) { names.len() } else { CONCURRENT_APPS };
+        stream::iter(Vec::from_iter(names.into_iter().map(restore))).buffer_unordered(limit)
+    });
+    let mut outcomes = first.chain(later);
     while let Some((app, outcome)) = outcomes.next().await {
         journal.failed.remove(&app);
         match &outcome {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rung_api::BackupProgress;
+use rung_api::app_of_database;
 use rung_control_plane::queries::lifecycle::lost_nodes;
 use rung_control_plane::state::words::utc;
 use rung_proto::{Code, Failure};
@@ -39,7 +40,11 @@ pub(super) async fn flush(backups: &Backups, app: &str, at_ms: Option<u64>) -> R
 fn newest_ms(backups: &Backups, app: &str) -> Option<u64> {
     let (state, view) = (backups.host.control.state(), backups.host.view());
     let status = requests::current(backups);
-    let stores = status.apps.iter().filter(|it| it.name == app).flat_map(|it| &it.stores);
+    let stores = status
+        .apps
+        .iter()
+        .filter(|it| it.name == app || app_of_database(&it.name) == app)
+        .flat_map(|it| &it.stores);
     let stores = stores.filter(|it| lost_nodes(&it.store, &state, &view).is_none());
     stores.chain(&status.configuration).map(|it| it.complete_ms).min().flatten()
 }
@@ -54,12 +59,14 @@ pub(super) async fn check(
 ) -> Result<(), Failure> {
     let Some(at_ms) = at_ms else { return Ok(()) };
     let (state, status) = (backups.host.control.state(), requests::current(backups));
-    for (name, store) in catalog.stores.iter().filter(|(_, store)| store.owner == app) {
-        if state.backup_folder(name).is_none_or(|live| live != store.folder) {
+    for (name, store) in
+        super::selection::stores_of(catalog, app).map(|it| (it.kind.name_for(&it.owner), it))
+    {
+        if state.backup_folder(&name).is_none_or(|live| live != store.folder) {
             continue;
         }
         let reports = status.apps.iter().flat_map(|app| &app.stores);
-        let reports: Vec<&BackupProgress> = reports.filter(|it| it.store == *name).collect();
+        let reports: Vec<&BackupProgress> = reports.filter(|it| it.store == name).collect();
         let mut newest_ms = reports.iter().map(|it| it.complete_ms).min().flatten();
         // A store that is down has no report.
         if newest_ms.is_none() {

@@ -208,7 +208,7 @@ async fn check_time(
         let folder = repository.folder(&store.folder);
         let ranges = (options.list_ranges)(store.kind, folder).await;
         let checked = ranges.and_then(|it| selection::check_time(name, &it, options.at_ms));
-        let result = by_owner.entry(&store.owner).or_insert(Ok(()));
+        let result = by_owner.entry(rung_api::app_of_database(&store.owner)).or_insert(Ok(()));
         if result.is_ok() {
             *result = checked;
         }

@@ -27,6 +27,7 @@ pub(super) fn apply(
         notes.extend((!is_valid).then(|| format!("the token of {name} stays revoked")));
         is_valid
     });
+    secrets.passwords.clone_from(&newest.secrets.passwords);
     // Neither a secondary name server nor a receiver is restored without its secret.
     let (tsig, receivers) = (newest.secrets.tsig.clone(), newest.secrets.alert_receivers.clone());
     secrets.tsig = tsig.into_iter().filter(|it| secrets.tsig.contains_key(&it.0)).collect();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use rung_api::app_of_database;
 use rung_control_plane::queries::restore::is_damage;
 use rung_control_plane::state::AppRecord;
 use rung_control_plane::state::restore::{BackedUpStore, Restore};
@@ -141,13 +142,13 @@ pub(super) fn stores_of<'a>(
     catalog: &'a Catalog,
     name: &'a str,
 ) -> impl Iterator<Item = &'a CatalogStore> {
-    catalog.stores.values().filter(move |store| store.owner == name)
+    catalog.stores.values().filter(move |it| it.owner == name || app_of_database(&it.owner) == name)
 }
 
 /// The apps of a catalog, and the owners of its stores without an app.
 pub(super) fn names(catalog: &Catalog) -> BTreeSet<String> {
-    let owners = catalog.stores.values().map(|store| &store.owner);
-    catalog.apps.keys().chain(owners).cloned().collect()
+    let owners = catalog.stores.values().map(|store| app_of_database(&store.owner).to_owned());
+    catalog.apps.keys().cloned().chain(owners).collect()
 }
 
 pub(super) async fn stored_bundles(repository: &Repository) -> Result<BTreeSet<Digest>, Failure> {
@@ -163,6 +164,7 @@ pub(super) fn request(
     stored: &BTreeSet<Digest>,
 ) -> RestoreRequest {
     let store = |store: &CatalogStore| BackedUpStore {
+        further: store.owner.strip_prefix(&format!("{name}_")).map(str::to_owned),
         kind: store.kind,
         folder: store.folder.clone(),
         postgres: store.postgres.clone(),
@@ -188,9 +190,12 @@ pub(super) fn request(
         restore.app.iter_mut().for_each(AppRecord::keep_implied_queue);
     }
     let variables = SecretVariables(catalog.secrets.env.get(name).cloned().unwrap_or_default());
+    let mut passwords = catalog.secrets.passwords.clone();
+    passwords.retain(|it, _| it.split('/').any(|it| it == name || app_of_database(it) == name));
     RestoreRequest {
         restore,
         variables,
+        passwords: SecretVariables(passwords),
         choice: None,
         share_stores: false,
         source: None,
@@ -217,8 +222,21 @@ pub(super) fn drop_releases(restore: &mut Restore) {
     keep_current_release(restore);
 }
 
+/// Leaves only the database, and gives it an expiry.
+pub(super) fn fork(request: &mut RestoreRequest, expires_ms: u64) -> Result<(), Failure> {
+    let restore = &mut request.restore;
+    (restore.app, request.variables) = (None, SecretVariables::default());
+    restore.stores.retain(|store| store.kind.is_sql() && store.further.is_none());
+    let store = restore.stores.first_mut().ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("the backup has no database {}", restore.original))
+    })?;
+    store.postgres.expires_ms = Some(expires_ms);
+    Ok(())
+}
+
 /// Turns a restore into that of a copy, which takes no traffic from the original.
 pub(super) fn rename(restore: &mut Restore, name: &str) {
+    restore.stores.iter_mut().for_each(|store| store.postgres.expires_ms = None);
     keep_current_release(restore);
     // A copy gets bundles of its own before its operation starts.
     restore.bundles.clear();
@@ -238,6 +256,14 @@ pub(super) fn rename(restore: &mut Restore, name: &str) {
             restore.notes.push(format!("{variable} leads to {copy} instead of {}", link.app));
             link.app = copy;
         }
+        for (section, link) in &mut manifest.stores.links {
+            let Some(owner) = &mut link.of else { continue };
+            restore.notes.push(format!("[{section}] leads to {name}-{owner} instead of {owner}"));
+            *owner = format!("{name}-{owner}");
+        }
+        // Only the copy whose attachments lead here may use its stores.
+        let caller = name.strip_suffix(&format!("-{}", restore.original)).map(str::to_owned);
+        manifest.stores.callers.values_mut().for_each(|it| *it = caller.iter().cloned().collect());
         if let Some(bucket) = &mut manifest.bucket {
             bucket.domain = None;
             // The copy must not write to the original's bucket on an outside service.

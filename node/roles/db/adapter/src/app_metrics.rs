@@ -8,8 +8,9 @@ use futures_util::TryStreamExt;
 use rung_admin::prometheus::gauge;
 use rung_api::{AppMetric, MetricValue};
 use rung_control_plane::State;
+use rung_control_plane::queries::{attachments, passwords};
 use rung_host::cluster::protocol::LeaderRequest;
-use rung_proto::{Failure, Role};
+use rung_proto::Role;
 use rung_runtime::{Actor, ChildSpec, Context, Task, TaskResult};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -195,10 +196,21 @@ pub async fn connect(
     app: &str,
     statement_timeout: Duration,
 ) -> Result<(Client, Task<()>), String> {
-    let password =
-        role.host.password(Role::Db, app).await.map_err(|failure: Failure| failure.what)?;
+    let state = role.host.control.state();
+    let linked = state
+        .apps
+        .get(app)
+        .and_then(|it| it.manifest()?.linked_stores().find(|it| it.section == "db"));
+    let credential = match &linked {
+        Some(linked) => attachments::credential(app, linked, &state).map_err(|it| it.what)?,
+        None => Some(passwords::current_name(&state, Role::Db, app)),
+    };
+    let credential = credential.ok_or("its login does not exist yet")?;
+    let password = role.host.named_password(credential).await.map_err(|it| it.what)?;
+    let database = linked.as_ref().map_or(app, |it| &it.owner);
+    let user = linked.as_ref().and_then(|it| it.link.login.as_deref()).unwrap_or(database);
     let address = role.host.offers.client_ports.address(Role::Db).await.map_err(|it| it.what)?;
-    let (_, url) = url::urls(app, (app, &password), address);
+    let (_, url) = url::urls(database, (user, &password), address);
     let mut config: tokio_postgres::Config = url.parse().map_err(|error| described(&error))?;
     config.application_name("rung metrics");
     let (client, connection) = config.connect(NoTls).await.map_err(|error| described(&error))?;

@@ -108,7 +108,8 @@ impl DbRole {
                 .borrow()
                 .active_runs()
                 .any(|run| run.id == process.instance && run.kind == RunKind::Release);
-            let login = process.login.filter(|_| !is_release).unwrap_or((process.app, password));
+            let login = process.login.filter(|_| !is_release || process.is_attached);
+            let login = login.unwrap_or((process.app, password));
             let (mut url, replica_url) = url::urls(process.app, login, sql);
             if state.borrow().reads_locally(process.instance) {
                 url += "?options=-c%20rung.read%3Dsession";

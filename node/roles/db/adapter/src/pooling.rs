@@ -19,7 +19,7 @@ use self::budget::Budget;
 
 pub const DEFAULT_MAX_CONNECTIONS: usize = 200;
 
-fn max_connections(database: &DatabaseRecord) -> usize {
+pub fn max_connections(database: &DatabaseRecord) -> usize {
     let setting = database.postgres.settings.get("max_connections");
     setting.and_then(|value| value.parse().ok()).unwrap_or(DEFAULT_MAX_CONNECTIONS)
 }

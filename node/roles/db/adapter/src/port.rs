@@ -138,7 +138,10 @@ fn configure(server: &Server, state: &State) {
 fn further_logins(state: &State) -> FurtherLogins {
     let mut all = FurtherLogins::new();
     for database in state.stores(StoreKind::Postgres).filter(|it| !it.is_inactive()) {
-        for (name, login) in &database.postgres.logins {
+        let logins = &database.postgres.logins;
+        let apps = if logins.is_empty() { None } else { state.app_logins(&database.name) };
+        let share = crate::pooling::max_connections(database) / 2;
+        for (name, login) in logins {
             let Ok(verifier) = login.verifier.parse() else { continue };
             let user = Arc::new(UserRecord {
                 name: name.clone(),
@@ -148,7 +151,17 @@ fn further_logins(state: &State) -> FurtherLogins {
                 read_level: read_level(&database.name, state),
             });
             let password_ids = passwords::ids(&login.verifier).map(str::to_owned).collect();
-            all.insert((database.name.clone(), name.clone()), FurtherLogin { user, password_ids });
+            let further = FurtherLogin {
+                user,
+                password_ids,
+                timeout_ms: login.limits.timeout_ms.filter(|it| *it > 0),
+                max_connections: login.limits.connections.filter(|it| *it > 0),
+                shared_connections: apps
+                    .clone()
+                    .filter(|it| !it.contains(name))
+                    .map(|it| (share, it)),
+            };
+            all.insert((database.name.clone(), name.clone()), further);
         }
     }
     all

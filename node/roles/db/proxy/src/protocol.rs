@@ -3,7 +3,7 @@
 mod answers;
 mod catalog;
 mod classifier;
-mod link;
+pub(crate) mod link;
 mod memory;
 pub mod reads;
 mod relay;

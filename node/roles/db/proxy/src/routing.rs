@@ -261,6 +261,11 @@ async fn begin_with(
             let begun = protocol::log_in(&mut server, &startup).await;
             let begun = begun.map_err(failed)?;
             if let Begun::Ready { greeting, .. } = &begun {
+                if let Some(error) =
+                    Box::pin(logins::check_connections(shared, &startup, &mut server)).await?
+                {
+                    return Ok((server, (node, group), Ok(Begun::Refused(fatal(&error)))));
+                }
                 sharded = place_of(shared, &startup.database)?.sharded;
                 let cache = Arc::clone(&progress_of(shared, &startup.database).catalog);
                 let may_move = Box::pin(protocol::may_move(&mut server, &cache, &relay)).await;

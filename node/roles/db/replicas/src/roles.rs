@@ -66,7 +66,11 @@ pub async fn list(replicas: &Replicas, database: &str) -> Result<Vec<DatabaseRol
         .next("see `ctl db ls`"));
     }
     let mut roles = report(replicas, database).await?.roles;
-    roles.iter_mut().for_each(|role| role.login = state.login(database, &role.name).is_some());
+    for role in &mut roles {
+        let login = state.login(database, &role.name);
+        (role.login, role.limits) =
+            (login.is_some(), login.map(|it| it.limits).unwrap_or_default());
+    }
     Ok(roles)
 }
 

@@ -83,6 +83,12 @@ pub struct FurtherLogin {
     pub user: Arc<UserRecord>,
     /// Identifies each password that is accepted.
     pub password_ids: Vec<String>,
+    pub timeout_ms: Option<u32>,
+    /// The most connections that it may have on one server.
+    pub max_connections: Option<u32>,
+    /// Set if it counts against the connections that the logins of no app share: their number, and
+    /// the apps' logins.
+    pub shared_connections: Option<(usize, Vec<String>)>,
 }
 
 /// By database and name.
@@ -176,7 +182,7 @@ impl Port {
         });
     }
 
-    pub(crate) fn further_login(&self, database: &str, name: &str) -> Option<FurtherLogin> {
+    pub fn further_login(&self, database: &str, name: &str) -> Option<FurtherLogin> {
         self.further_logins.borrow().get(&(database.to_owned(), name.to_owned())).cloned()
     }
 

@@ -27,9 +27,7 @@ pub fn public_endpoint(domain: &str, state: &State, settings: &Settings) -> Stri
 
 /// `public` returns the URL of a domain.
 pub fn of(process: Process<'_>, public: impl Fn(&str) -> String) -> Variables {
-    let Some(bucket) = process.manifest.and_then(|it| it.bucket.as_ref()) else {
-        return Vec::new();
-    };
+    let Some(bucket) = process.bucket else { return Vec::new() };
     let app = process.app.to_owned();
     let (mut variables, mut standard) = (Variables::new(), Variables::new());
     if let Some(external) = &bucket.external {
@@ -74,13 +72,16 @@ mod tests {
 
     fn provided(sections: &str, own: &[&str]) -> BTreeMap<&'static str, String> {
         let text = format!("name='shop'\ndomain='shop.test'\n[web]\ncommand='x'\n{sections}");
+        let manifest = rung_bundle::parse_manifest(&text).unwrap();
         let process = Process {
             app: "shop",
+            is_attached: false,
+            bucket: manifest.bucket.as_ref(),
             instance: InstanceId(1),
             password: Some("secret"),
             login: None,
             address: Some(([127, 0, 0, 1], 9900).into()),
-            manifest: Some(&rung_bundle::parse_manifest(&text).unwrap()),
+            manifest: Some(&manifest),
             variables: &own.iter().map(|name| ((*name).to_owned(), "own".to_owned())).collect(),
         };
         let public = |domain: &str| format!("https://{domain}");

@@ -103,5 +103,5 @@ pub(crate) fn expirations(state: &State, view: &View) -> Vec<Command> {
         let discard = UpgradeCommand::Discard { major: store.postgres.major? };
         (!running.any(|it| it.subjects.contains(&subject))).then(|| command(store.owner(), discard))
     };
-    state.databases.values().filter_map(expired).collect()
+    state.databases.values().filter(|it| it.is_inactive()).filter_map(expired).collect()
 }

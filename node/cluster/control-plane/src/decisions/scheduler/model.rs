@@ -210,7 +210,7 @@ fn primary_home<'a>(
     shard: &ShardRecord,
     state: &'a State,
 ) -> Option<&'a str> {
-    let app = state.apps.get(store.owner())?;
+    let app = state.apps.get(rung_api::app_of_database(store.owner()))?;
     let mut dcs = app.home.iter().chain(app.relocation.destination.iter().map(|it| &it.0));
     let is_near = |pin| dcs.any(|dc| !state.is_away(pin, Some(dc)));
     app.home.as_deref().filter(|_| shard.placement.primary.is_none_or(is_near))

@@ -1,6 +1,7 @@
 //! Additions to the plan of a restore that keep the restored app away from data of another time.
 
 use crate::plans::STEP_MS;
+use crate::queries::attachments;
 use crate::state::State;
 use crate::state::command::{BackupCommand, Command};
 use crate::state::operation::{Effect, NewOperation, StepRecord, Work};
@@ -27,19 +28,34 @@ pub(super) fn empty_cache(operation: &mut NewOperation, app: &str, state: &State
     add_to_start(operation, empty);
 }
 
-/// Leaves a copy stopped, because its variables `names` lead to the stores of the original.
-pub(super) fn leave_stopped(operation: &mut NewOperation, restore: &Restore, names: &str) {
+/// Leaves a copy stopped if its variables `shared` lead to the stores of the original, or a store
+/// that it attaches has no copy yet.
+pub(super) fn keep_copy_apart(
+    operation: &mut NewOperation,
+    restore: &Restore,
+    shared: Option<&str>,
+    state: &State,
+) {
     let Restore { name, original, .. } = restore;
+    let manifest =
+        restore.app.as_ref().and_then(|it| it.current_manifest()).filter(|_| name != original);
+    let mut attached =
+        manifest.into_iter().flat_map(|it| it.linked_stores()).filter(|it| it.is_attached());
+    let why = match (shared, attached.find_map(|it| attachments::attached(name, &it, state).err()))
+    {
+        (Some(names), _) => format!(
+            "it would use the stores of {original}: change {names} with `ctl env set {name}`"
+        ),
+        (None, Some(failure)) => format!("{}: {}", failure.what, failure.next),
+        (None, None) => return,
+    };
     let stop = Command::Backup(BackupCommand::StopApp { app: name.clone() });
     let Some(at) = add_to_start(operation, stop) else { return };
     "restore its release, without starting it".clone_into(&mut operation.steps[at].name);
     let mut later = operation.steps.split_off(at + 1);
     later.retain(|step| matches!(step.work, Work::RestoreComplete { .. }));
     operation.steps.extend(later);
-    let note = format!(
-        "; it stays stopped, because it would use the stores of {original}: change {names} with \
-         `ctl env set {name}`, then run `ctl backup resume {name}`"
-    );
+    let note = format!("; it stays stopped, because {why}, then run `ctl backup resume {name}`");
     operation.result.push_str(&note);
 }
 

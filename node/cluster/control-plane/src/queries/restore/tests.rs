@@ -50,6 +50,7 @@ fn backup() -> Restore {
         ..AppRecord::default()
     };
     let store = |kind| BackedUpStore {
+        further: None,
         kind,
         replica_count: None,
         has_bare_url: false,

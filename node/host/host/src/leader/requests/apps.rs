@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use rung_control_plane::plans::{Prepared, merge_env};
-use rung_control_plane::queries::bindings;
 use rung_control_plane::queries::passwords::{current_ids, current_name, orphaned_roles};
+use rung_control_plane::queries::{attachments, bindings};
 use rung_control_plane::state::ReleaseRecord;
 use rung_control_plane::state::command::Environment;
 use rung_control_plane::state::sealed::Sealed;
@@ -33,6 +33,8 @@ impl LeaderRequests {
                 .next("remove the section, and deploy with `ctl deploy --image`"));
             }
         }
+        attachments::resolve(&mut manifest, &self.control.state())?;
+        let databases = self.linked_credentials(&manifest, false)?;
         let roles = bindings::requested_by(&manifest);
         let mut verifiers = self.verifiers(roles.map(|role| (role, manifest.name.as_str())))?;
         verifiers.extend(self.new_verifiers(&manifest.name, orphaned_roles)?);
@@ -45,7 +47,15 @@ impl LeaderRequests {
         let executions = self.executions(&manifest, set)?;
         let logins = self.deploy_logins(&manifest)?;
         let release = Some(ReleaseRecord::new(bundle, size, manifest, now_ms()));
-        Ok(Prepared { release, env, verifiers, logins, executions, ..Prepared::default() })
+        Ok(Prepared {
+            release,
+            env,
+            verifiers,
+            logins,
+            databases,
+            executions,
+            ..Prepared::default()
+        })
     }
 
     pub(super) fn prepare_restart(&self, app: &str) -> Result<Prepared, Failure> {
@@ -79,10 +89,10 @@ impl LeaderRequests {
 
     /// The current or staged variables of an app, and their version. Any voter can open them.
     pub(super) fn variables(&self, app: &str, staged: bool) -> Result<(u64, Environment), Failure> {
-        let mut secrets = self.secrets();
+        let secrets = &self.control.published().secrets;
         let record = match staged {
-            true => secrets.staged_env.remove(app).and_then(|env| env.record),
-            false => secrets.env.remove(app),
+            true => secrets.read().staged_env.get(app).and_then(|env| env.record.clone()),
+            false => secrets.read().env.get(app).cloned(),
         };
         let Some(record) = record else { return Ok((0, BTreeMap::new())) };
         Ok((record.version, self.open_env(app, &record.sealed)?))

@@ -1,11 +1,12 @@
 //! The secrets that backups need, and those that they contain. Any voter can open them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rung_api::{AlertEndpoint, BackupSecrets, TsigSecret};
 use rung_control_plane::State;
 use rung_control_plane::plans::no_backups;
+use rung_control_plane::queries::passwords;
 use rung_control_plane::state::command::Environment;
 use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::{
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::LeaderRequests;
+use crate::cluster::access;
 use crate::cluster::protocol::AcmeAccount;
 
 /// The secrets that a restored cluster needs, in plain text.
@@ -24,6 +26,9 @@ use crate::cluster::protocol::AcmeAccount;
 pub struct OpenedSecrets {
     /// The variables of `ctl env`, by app.
     pub env: BTreeMap<String, Environment>,
+    /// The current passwords, by credential name without the ID. Since format 22.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub passwords: BTreeMap<String, String>,
     /// By key name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tsig: BTreeMap<String, TsigSecret>,
@@ -70,6 +75,14 @@ impl LeaderRequests {
             for (name, sealed) in retained {
                 let mut saved: Environment = self.open_encoded(&env_purpose(&app), &sealed)?;
                 opened.env.entry(app.clone()).or_default().extend(saved.remove_entry(&name));
+            }
+        }
+        let key = self.key()?;
+        let owners = state.databases.values().map(|it| it.owner());
+        for owner in BTreeSet::from_iter(owners.chain(state.apps.keys().map(String::as_str))) {
+            for (name, verifier) in passwords::credentials(&state, owner) {
+                let current = name.clone() + passwords::ids(verifier).next().unwrap_or_default();
+                opened.passwords.insert(name, access::password(&key, &current));
             }
         }
         for (name, sealed) in secrets.tsig {

@@ -71,6 +71,7 @@ impl LeaderRequests {
         Right::Operate(&manifest.name).check(operator)?;
         sandbox::authorize_release(operator, &manifest)?;
         rung_control_plane::queries::services::authorize(operator, &manifest, state)?;
+        rung_control_plane::queries::attachments::authorize(operator, &manifest, state)?;
         let Some(domain) = forbidden_domain(&operator.grant, &manifest, state) else {
             return Ok(());
         };

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rung_api::{RoleAccess, RoleChange};
+use rung_api::{LoginLimits, RoleAccess, RoleChange};
 use rung_bundle::Manifest;
 use rung_control_plane::State;
 use rung_control_plane::plans::{Prepared, Verifiers};
 use rung_control_plane::queries::bindings::{bound_roles, credential_name};
-use rung_control_plane::queries::passwords;
+use rung_control_plane::queries::{attachments, passwords};
+use rung_control_plane::state::AppRecord;
 use rung_control_plane::state::command::Environment;
 use rung_control_plane::state::logins::{LoginRecord, Logins};
-use rung_control_plane::state::restore::Restore;
+use rung_control_plane::state::restore::{BackedUpStore, Restore};
 use rung_control_plane::state::secrets::env_purpose;
-use rung_control_plane::state::{AppRecord, StoreKind};
-use rung_proto::{Code, Failure, Role, encoding};
+use rung_proto::{Code, Failure, Role};
 use rung_scram::ScramVerifier;
 
 use super::LeaderRequests;
@@ -49,9 +49,22 @@ impl LeaderRequests {
         self.successor(&credential_name(role, owner), passwords::verifier(state, role, owner))
     }
 
-    fn successor(&self, credential: &str, old: Option<&str>) -> Result<String, Failure> {
-        let id = format!("#{:016x}", rand::random::<u64>());
-        let password = access::password(&self.key()?, &format!("{credential}{id}"));
+    pub(super) fn successor(&self, credential: &str, old: Option<&str>) -> Result<String, Failure> {
+        self.verifier_of(credential, old, None)
+    }
+
+    /// The verifier of an `earlier` password, or else of a new one.
+    pub(super) fn verifier_of(
+        &self,
+        credential: &str,
+        old: Option<&str>,
+        earlier: Option<&String>,
+    ) -> Result<String, Failure> {
+        let (key, mut id) = (self.key()?, format!("#{:016x}", rand::random::<u64>()));
+        id.extend(
+            earlier.and_then(|it| access::suffix_for(&key, &format!("{credential}{id}"), it)),
+        );
+        let password = access::password(&key, &format!("{credential}{id}"));
         let verifier = match old.map(str::parse::<ScramVerifier>) {
             Some(Ok(old)) => old.successor(&password),
             _ => ScramVerifier::new(&password),
@@ -59,13 +72,19 @@ impl LeaderRequests {
         Ok(format!("{verifier}{id}"))
     }
 
-    /// A further login of a database with a new password. An existing one keeps its access.
-    fn new_login(&self, database: &str, name: &str, access: RoleAccess) -> Result<Logins, Failure> {
+    /// A further login of a database with a new password. An existing one keeps its settings.
+    pub(super) fn new_login(
+        &self,
+        database: &str,
+        name: &str,
+        access: RoleAccess,
+        limits: LoginLimits,
+    ) -> Result<Logins, Failure> {
         let (state, credential) = (self.control.state(), passwords::login_name(database, name, ""));
         let old = state.login(database, name);
         let verifier = self.successor(&credential, old.map(|it| &*it.verifier))?;
-        let access = old.map_or(access, |it| it.access);
-        Ok([(name.to_owned(), LoginRecord { verifier, access })].into())
+        let (access, limits) = old.map_or((access, limits), |it| (it.access, it.limits));
+        Ok([(name.to_owned(), LoginRecord { verifier, access, limits })].into())
     }
 
     pub(super) fn prepare_role(
@@ -74,9 +93,18 @@ impl LeaderRequests {
         name: &str,
         change: &RoleChange,
     ) -> Result<Prepared, Failure> {
-        let access =
-            if let RoleChange::Add { access, .. } = change { *access } else { RoleAccess::Granted };
-        Ok(Prepared { logins: self.new_login(database, name, access)?, ..Prepared::default() })
+        let (access, limits) = match change {
+            RoleChange::Add { access, limits, .. } => (*access, *limits),
+            _ => Default::default(),
+        };
+        let mut prepared = Prepared {
+            logins: self.new_login(database, name, access, limits)?,
+            ..Prepared::default()
+        };
+        if matches!(change, RoleChange::Rotate | RoleChange::RemoveLogin) {
+            prepared.users = self.users_of(&new_verifiers(database, &prepared), None)?;
+        }
+        Ok(prepared)
     }
 
     /// The login of a release, if it has no password yet or only that of a removed app.
@@ -85,22 +113,30 @@ impl LeaderRequests {
         let is_orphaned = passwords::orphaned_roles(&state, app).contains(&Role::Db);
         let name =
             manifest.db_login.as_ref().filter(|it| is_orphaned || state.login(app, it).is_none());
-        name.map_or(Ok(Logins::new()), |name| self.new_login(app, name, RoleAccess::Granted))
+        name.map_or(Ok(Logins::new()), |name| {
+            self.new_login(app, name, RoleAccess::Granted, LoginLimits::default())
+        })
     }
 
     /// A new database gets the logins of its backup. An existing one keeps its own, so that a
     /// removed login returns only if the restored release needs it.
-    pub(super) fn restored_logins(&self, restore: &Restore) -> Result<Logins, Failure> {
-        let Some(store) = restore.stores.iter().find(|it| it.kind == StoreKind::Postgres) else {
-            return Ok(Logins::new());
-        };
-        let state = self.control.state();
-        let existing = state.database(&restore.name).filter(|it| it.kind == store.kind);
+    pub(super) fn restored_logins(
+        &self,
+        restore: &Restore,
+        store: &BackedUpStore,
+        earlier: &Environment,
+    ) -> Result<Logins, Failure> {
+        let (state, database) = (self.control.state(), store.owner(&restore.name));
+        let existing = state.database(&database).filter(|it| it.kind == store.kind);
         let mut logins = existing.map(|it| it.postgres.logins.clone()).unwrap_or_default();
         let needed = restore.app.as_ref().and_then(|app| app.current_manifest()?.db_login.as_ref());
         for (name, login) in &store.postgres.logins {
             if !logins.contains_key(name) && (existing.is_none() || needed == Some(name)) {
-                logins.extend(self.new_login(&restore.name, name, login.access)?);
+                let credential = passwords::login_name(&database, name, "");
+                // The password of a login that was removed stays revoked.
+                let earlier = earlier.get(&credential).filter(|_| existing.is_none());
+                let verifier = self.verifier_of(&credential, None, earlier)?;
+                logins.insert(name.clone(), LoginRecord { verifier, ..*login });
             }
         }
         Ok(logins)
@@ -114,6 +150,9 @@ impl LeaderRequests {
     ) -> Result<BTreeMap<String, String>, Failure> {
         let logins = app.releases.values().filter_map(|it| it.manifest.db_login.as_ref());
         let names = logins.flat_map(|it| passwords::current_login_name(state, &app.name, it));
+        let linked = app.releases.values().flat_map(|it| it.manifest.linked_stores());
+        let names = names
+            .chain(linked.filter_map(|it| attachments::credential(&app.name, &it, state).ok()?));
         names.map(|name| Ok((name.clone(), access::password(&self.key()?, &name)))).collect()
     }
 
@@ -134,33 +173,52 @@ impl LeaderRequests {
                     .flat_map(super::projects::secrets_in),
             );
         }
-        for role in Role::ALL {
-            for id in passwords::verifier(&state, role, app).into_iter().flat_map(passwords::ids) {
-                values.insert(access::password(&key, &(credential_name(role, app) + id)));
+        let releases = state.apps.get(app).into_iter().flat_map(|it| it.releases.values());
+        let owners = releases.flat_map(|it| it.manifest.linked_stores()).map(|it| it.owner);
+        for owner in BTreeSet::from_iter(owners.chain([app.to_owned()])) {
+            for (name, verifier) in passwords::credentials(&state, &owner) {
+                values.extend(
+                    passwords::ids(verifier)
+                        .map(|id| access::password(&key, &format!("{name}{id}"))),
+                );
             }
-        }
-        for (name, login) in state.database(app).iter().flat_map(|it| &it.postgres.logins) {
-            let names =
-                passwords::ids(&login.verifier).map(|id| passwords::login_name(app, name, id));
-            values.extend(names.map(|name| access::password(&key, &name)));
         }
         let variables = values.into_iter().enumerate().map(|(at, it)| (at.to_string(), it));
         Ok(EnvAnswer { variables: variables.collect(), ..EnvAnswer::default() })
     }
 
     pub(super) fn prepare_rotation(&self, app: &str) -> Result<Prepared, Failure> {
-        let (_, variables) = self.variables(app, false)?;
-        let sealed = self.key()?.seal(&env_purpose(app), &encoding::encode(&variables));
-        let env = Some((sealed, variables.into_keys().collect()));
         let state = self.control.state();
-        let login = state.apps.get(app).and_then(|it| it.current_manifest()?.db_login.as_ref());
-        let logins =
-            login.map(|name| self.new_login(app, name, RoleAccess::Granted)).transpose()?;
-        Ok(Prepared {
-            env,
-            logins: logins.unwrap_or_default(),
+        let manifest = state.apps.get(app).and_then(|it| it.current_manifest());
+        let login = manifest.and_then(|it| it.db_login.as_ref());
+        let logins = login
+            .map(|name| self.new_login(app, name, RoleAccess::Granted, LoginLimits::default()));
+        let mut prepared = Prepared {
+            logins: logins.transpose()?.unwrap_or_default(),
             verifiers: self.new_verifiers(app, bound_roles)?,
+            databases: manifest
+                .map_or(Ok(BTreeMap::new()), |it| self.linked_credentials(it, true))?,
             ..Prepared::default()
-        })
+        };
+        prepared.users = self.users_of(&new_verifiers(app, &prepared), Some(app))?;
+        prepared.env = prepared.users.remove(app);
+        Ok(prepared)
     }
+}
+
+/// The verifiers that a change of `owner` has prepared, by credential name.
+fn new_verifiers<'a>(owner: &str, prepared: &'a Prepared) -> BTreeMap<String, &'a str> {
+    let own = prepared.verifiers.iter().map(|(role, it)| (credential_name(*role, owner), &**it));
+    let mut all = BTreeMap::from_iter(own);
+    let others =
+        prepared.databases.iter().map(|(name, it)| (&**name, it.verifier.as_deref(), &it.logins));
+    for (database, verifier, logins) in others.chain([(owner, None, &prepared.logins)]) {
+        all.extend(verifier.map(|it| (database.to_owned(), it)));
+        all.extend(
+            logins
+                .iter()
+                .map(|(name, it)| (passwords::login_name(database, name, ""), &*it.verifier)),
+        );
+    }
+    all
 }

@@ -50,7 +50,7 @@ impl LeaderRequests {
             let value = values.get(name).ok_or_else(missing)?;
             *sealed = format!(
                 "{SEALED_PREFIX}{}",
-                access::password(&key, &format!("service\0{app}\0{value}"))
+                access::fingerprint(&key, &format!("service\0{app}\0{value}"))
             );
             new.insert(sealed.clone(), value.clone());
         }

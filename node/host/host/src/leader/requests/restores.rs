@@ -1,10 +1,12 @@
 //! Starts restores, and authorizes the nodes that carry out their steps.
 
 use rung_api::ChangeAnswer;
-use rung_control_plane::plans::{Prepared, no_backups};
+use rung_bundle::manifest::SharedStores;
+use rung_control_plane::plans::{DatabaseCredentials, Prepared, Verifiers, no_backups};
 use rung_control_plane::queries::bindings;
-use rung_control_plane::queries::passwords::orphaned_roles;
+use rung_control_plane::queries::passwords::{self, orphaned_roles};
 use rung_control_plane::queries::restore::variables;
+use rung_control_plane::state::StoreKind;
 use rung_control_plane::state::command::{DatabaseCommand, Environment};
 use rung_control_plane::state::restore::ForeignTarget;
 use rung_control_plane::state::secrets::{BACKUP_PURPOSE, env_purpose};
@@ -91,20 +93,45 @@ impl LeaderRequests {
             Ok::<_, Failure>(ForeignTarget { target: source.target.clone(), secrets })
         };
         let releases = restore.app.iter().flat_map(|app| app.releases.values());
-        let mut roles: Vec<_> = restore.stores.iter().map(|store| store.kind.role()).collect();
+        let (own, further): (Vec<_>, Vec<_>) =
+            restore.stores.iter().partition(|it| it.further.is_none());
+        let mut roles: Vec<_> = own.iter().map(|store| store.kind.role()).collect();
         roles.extend(releases.flat_map(|release| bindings::requested_by(&release.manifest)));
         // A volume has no password.
         roles.retain(|role| *role != rung_proto::Role::Web);
         roles.sort_unstable();
         roles.dedup();
-        let mut verifiers = self.verifiers(roles.into_iter().map(|role| (role, &*restore.name)))?;
+        let (state, none) = (self.control.state(), Environment::new());
+        // Older voters cannot derive an earlier password.
+        let earlier =
+            if state.format < SharedStores::FORMAT { &none } else { &request.passwords.0 };
+        let verifier = |role, owner: &str| {
+            let name = bindings::credential_name(role, owner);
+            let existing = passwords::verifier(&state, role, owner).map(str::to_owned);
+            existing.map_or_else(|| self.verifier_of(&name, None, earlier.get(&name)), Ok)
+        };
+        let verifiers = roles.into_iter().map(|role| Ok((role, verifier(role, &restore.name)?)));
+        let mut verifiers = verifiers.collect::<Result<Verifiers, Failure>>()?;
         if restore.app.is_some() {
             verifiers.extend(self.new_verifiers(&restore.name, orphaned_roles)?);
         }
         let sealed = self.key()?.seal(&env_purpose(&restore.name), &encoding::encode(variables));
         let env = Some((sealed, variables.keys().cloned().collect()));
-        let logins = self.restored_logins(restore)?;
-        let prepared = Prepared { env, verifiers, logins, ..Prepared::default() };
+        let mut prepared = Prepared { env, verifiers, ..Prepared::default() };
+        if let Some(store) = own.into_iter().find(|it| it.kind == StoreKind::Postgres) {
+            prepared.logins = self.restored_logins(restore, store, earlier)?;
+        }
+        for store in further {
+            let name = store.owner(&restore.name);
+            let verifier = match state.database(&name).filter(|it| it.password.is_orphaned) {
+                Some(old) => self.successor(&name, Some(&old.verifier))?,
+                None => verifier(rung_proto::Role::Db, &name)?,
+            };
+            let logins = self.restored_logins(restore, store, earlier)?;
+            prepared
+                .databases
+                .insert(name, DatabaseCredentials { verifier: Some(verifier), logins });
+        }
         Ok((source.as_ref().map(seal).transpose()?, prepared))
     }
 

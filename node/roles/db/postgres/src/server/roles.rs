@@ -61,6 +61,7 @@ pub fn from_rows(rows: Vec<Vec<String>>) -> Vec<DatabaseRole> {
             access: presets.into_iter().find(|it| comment.ends_with(it.name())).unwrap_or_default(),
             no_inherit: no_inherit == "t",
             member_of: groups.split_terminator(',').map(str::to_owned).collect(),
+            ..DatabaseRole::default()
         })
     };
     rows.into_iter().filter_map(role).collect()
@@ -138,7 +139,7 @@ pub async fn change(
             .ok_or_else(|| RoleError::NotFound(name.to_owned()))
     };
     let script = match (change, find(name)) {
-        (&RoleChange::Add { login, access, no_inherit }, old) => {
+        (&RoleChange::Add { login, access, no_inherit, .. }, old) => {
             let differs = |old: &DatabaseRole| {
                 access != RoleAccess::Granted && access != old.access
                     || no_inherit && !old.no_inherit
@@ -151,7 +152,7 @@ pub async fn change(
                 login,
                 access,
                 no_inherit,
-                member_of: [].into(),
+                ..DatabaseRole::default()
             };
             return provide(home, database, &[new]).await;
         }
