@@ -54,7 +54,8 @@ impl AppRecord {
 
 impl State {
     /// Checks that a release shares no host name between a bucket and anything else. Uploaded
-    /// HTML would otherwise run scripts on another app's origin.
+    /// HTML would otherwise run scripts on another app's origin. An exact name wins over a wildcard,
+    /// so those do not conflict.
     ///
     /// # Errors
     /// Names the host and the app that has it.
@@ -69,13 +70,20 @@ impl State {
             return Err(conflict(host, &format!("the app {app}"))
                 .because("a bucket is served on both `[files] domain` and APP.DOMAIN"));
         }
+        for host in &bucket {
+            if let Some(owner) = self.app_of_domain(host) {
+                return Err(conflict(host, &format!("the app {}", owner.name)));
+            }
+        }
         for other in self.apps.values().filter(|other| other.name != app) {
             let its_bucket = other.bucket_hosts();
-            if let Some(host) = its_bucket.iter().find(|it| has(&site, it) || has(&bucket, it)) {
+            if let Some(host) =
+                its_bucket.iter().find(|it| site.contains(it) || bucket.contains(it))
+            {
                 return Err(conflict(host, &format!("the bucket of the app {}", other.name)));
             }
             let is_its_site =
-                |host: &&String| other.active_manifests().any(|it| has(&it.hosts(), host));
+                |host: &&String| other.active_manifests().any(|it| it.hosts().contains(host));
             if let Some(host) = bucket.iter().find(is_its_site) {
                 return Err(conflict(host, &format!("the app {}", other.name)));
             }
@@ -87,12 +95,6 @@ impl State {
 /// The path-style and the virtual-hosted-style name.
 fn hosts_of(app: &str, bucket: &Bucket) -> Vec<String> {
     bucket.domain.iter().flat_map(|domain| [domain.clone(), format!("{app}.{domain}")]).collect()
-}
-
-/// Whether a host is among the names, or matches a wildcard there.
-fn has(names: &[String], host: &str) -> bool {
-    let parent = host.split_once('.').map(|(_, parent)| parent);
-    names.iter().any(|name| name == host || parent.is_some() && name.strip_prefix("*.") == parent)
 }
 
 fn conflict(host: &str, owner: &str) -> Failure {
@@ -176,18 +178,16 @@ mod tests {
         };
         assert_eq!(check("['blog.test', '*.blog.test']", "files.blog.test"), Ok(()));
         assert_eq!(check("'blog.test'", "a.b.shops.test"), Ok(()));
+        assert_eq!(check("'blog.test'", "files.shops.test"), Ok(()));
+        assert_eq!(check("['blog.test', '*.store.test']", "free.test"), Ok(()));
         for (domains, bucket) in [
             ("'blog.test'", "shop.test"),
             ("'blog.test'", "www.shop.test"),
-            ("'blog.test'", "files.shops.test"),
-            ("'blog.test'", "shops.test"),
             ("'blog.test'", "cloud.test"),
             ("'blog.test'", "files.store.test"),
             ("'blog.test'", "shop.files.store.test"),
             ("'files.store.test'", "free.test"),
             ("'shop.files.store.test'", "free.test"),
-            ("['blog.test', '*.store.test']", "free.test"),
-            ("['blog.test', '*.files.store.test']", "free.test"),
             ("'blog.own.test'", "own.test"),
         ] {
             assert_eq!(check(domains, bucket), Err(Code::AlreadyExists), "{domains} {bucket}");
