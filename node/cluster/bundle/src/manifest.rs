@@ -45,7 +45,7 @@ pub use limits::ResourceLimits;
 pub use metrics::MAX_METRICS;
 pub use proxy::Proxy;
 pub use redis::Redis;
-pub use routing::{Balance, Rate, Routing};
+pub use routing::{Balance, Rate, Routing, check_domain};
 pub use rung_api::PlannedMount;
 pub use runs::{Build, CronJob, RunLimits, Task};
 pub use services::{Service, ServiceLink};
@@ -229,7 +229,8 @@ impl Manifest {
     /// The format that a cluster must have for this, or 1 if the previous release knows all of it.
     /// Its nodes refuse unknown keys of a `rung.toml`, and drop them from a record.
     pub fn format(&self) -> u32 {
-        let is_new = self.persist_files.is_some() || self.db_login_is_owner;
+        let has_origins = self.bucket.as_ref().is_some_and(|it| !it.origins.is_empty());
+        let is_new = self.persist_files.is_some() || self.db_login_is_owner || has_origins;
         if is_new || !self.stores.is_empty() { 22 } else { 1 }
     }
 }

@@ -16,6 +16,9 @@ pub struct Bucket {
     pub replicas: u32,
     /// The public host name of the S3 API.
     pub domain: Option<String>,
+    /// The origins that CORS allows besides the app's own. Since format 22.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<String>,
     /// Key prefixes that can be read without a signature.
     pub public: Vec<String>,
     /// Whether an object with a private ACL needs a signature even below such a prefix. The leader
@@ -64,6 +67,7 @@ pub(super) struct RawBucket {
     replicas: Option<Spanned<u32>>,
     domain: Option<Spanned<String>>,
     public: Option<Spanned<Vec<String>>>,
+    origins: Option<Spanned<Vec<String>>>,
     honor_private_acl: Option<bool>,
     dirs: Option<Spanned<Vec<String>>>,
     quota: Option<Spanned<String>>,
@@ -97,6 +101,7 @@ pub(super) fn bucket(
         replicas: replicas.unwrap_or(DEFAULT_REPLICAS),
         domain: reader.optional(&raw.domain, |name| domain(name, hosts))?,
         public: reader.optional(&raw.public, |it| prefixes(it))?.unwrap_or_default(),
+        origins: reader.optional(&raw.origins, |it| origins(it))?.unwrap_or_default(),
         honor_private_acl: raw.honor_private_acl,
         dirs: reader.optional(&raw.dirs, |it| dirs(it, has_image))?.unwrap_or_default(),
         quota: reader.optional(&raw.quota, |size| quota(size))?,
@@ -109,6 +114,7 @@ fn check_keys(raw: &RawBucket) -> Result<(), String> {
         ("replicas", raw.replicas.is_some()),
         ("domain", raw.domain.is_some()),
         ("public", raw.public.is_some()),
+        ("origins", raw.origins.is_some()),
         ("honor_private_acl", raw.honor_private_acl.is_some()),
         ("dirs", raw.dirs.is_some()),
         ("quota", raw.quota.is_some()),
@@ -158,6 +164,24 @@ fn domain(name: &str, hosts: &[String]) -> Result<String, String> {
             .to_owned());
     }
     Ok(name)
+}
+
+fn origins(list: &[String]) -> Result<Vec<String>, String> {
+    let is_valid = |origin: &String| {
+        let rest =
+            origin.strip_prefix("https://").or(origin.strip_prefix("http://")).unwrap_or_default();
+        let (host, port) = rest.split_once(':').unwrap_or((rest, "0"));
+        let is_address = host.parse::<std::net::Ipv4Addr>().is_ok();
+        let is_host =
+            is_address || routing::check_domain(host.strip_prefix("*.").unwrap_or(host)).is_ok();
+        origin == "*" || is_host && port.parse::<u16>().is_ok()
+    };
+    match list.len() <= MAX_ENTRIES && list.iter().all(is_valid) {
+        true => Ok(list.iter().map(|it| it.to_ascii_lowercase()).collect()),
+        false => Err(format!(
+            "expected at most {MAX_ENTRIES} origins without a path, such as \"https://app.example.org\""
+        )),
+    }
 }
 
 fn prefixes(list: &[String]) -> Result<Vec<String>, String> {

@@ -97,7 +97,9 @@ impl Manifest {
 }
 
 /// A host name of RFC 1123: labels of letters, digits and hyphens.
-pub(super) fn check_domain(domain: &str) -> Result<(), String> {
+/// # Errors
+/// When the text is not a host name.
+pub fn check_domain(domain: &str) -> Result<(), String> {
     let bare = domain.strip_suffix('.').unwrap_or(domain).to_ascii_lowercase();
     let good = bare.len() <= 253 && bare.split('.').all(|label| check_name(label).is_ok());
     // Only digits in the last label would be an IPv4 address, which no name is.

@@ -136,7 +136,13 @@ impl S3Port {
             public: section.map(|it| it.public.clone()).unwrap_or_default(),
             honor_private_acl: section.is_some_and(|it| it.honor_private_acl == Some(true)),
             domains: app.map(AppRecord::bucket_domains).unwrap_or_default(),
-            origins: app.map(AppRecord::site_hosts).unwrap_or_default(),
+            origins: app
+                .into_iter()
+                .flat_map(|app| {
+                    let listed = app.bucket().into_iter().flat_map(|it| it.origins.clone());
+                    app.site_hosts().into_iter().chain(listed)
+                })
+                .collect(),
             site: app
                 .and_then(AppRecord::shared_static)
                 .map(|(path, prefix)| Site { path, prefix }),

@@ -36,9 +36,13 @@ pub fn add_headers(request: &Request, config: &BucketConfig, response: &mut Resp
 fn allowed_origin<'a>(request: &'a Request, config: &BucketConfig) -> Option<&'a str> {
     let origin = request.header("origin")?;
     let host = host_name(origin.strip_prefix("https://").or(origin.strip_prefix("http://"))?);
-    let matches = |pattern: &String| match pattern.strip_prefix('*') {
-        Some(suffix) => suffix.starts_with('.') && host.ends_with(suffix),
-        None => host == *pattern,
+    let matches = |pattern: &String| {
+        // A host of the app matches with any scheme and port.
+        let name = if pattern.contains("://") { origin } else { &host };
+        match pattern.split_once('*') {
+            Some((scheme, suffix)) => name.starts_with(scheme) && name.ends_with(suffix),
+            None => name == pattern,
+        }
     };
     config.origins.iter().any(matches).then_some(origin)
 }
