@@ -17,6 +17,7 @@ mod db_roles;
 mod db_upgrade;
 mod deploy;
 mod dns;
+mod domains;
 mod files;
 mod history;
 mod init;
@@ -57,6 +58,7 @@ pub use self::db_roles::{DbLoginCommand, DbRoleCommand, DbRoleName, NewDbRole};
 pub use self::db_upgrade::DbUpgradeArguments;
 pub use self::deploy::{DeployArguments, UnsavedOptions, Variant};
 pub use self::dns::{DnsCommand, DnsImport};
+pub use self::domains::DomainCommand;
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::history::HistoryArguments;
 pub use self::init::InitArguments;
@@ -83,7 +85,7 @@ const GROUPS: [(&str, &str); 10] = [
     ("Databases", "promote shard"),
     ("Files, queues and caches", "files queue cache redis volume"),
     ("Backups", "backup"),
-    ("Domains and CDN", "cert dns cdn"),
+    ("Domains and CDN", "domain cert dns cdn"),
     ("Nodes and roles", "node role move grow rebalance token upgrade recover"),
     ("Data centers", "dc failover can-lose chaos"),
     ("Operations and access", "op operator login context ui completions"),
@@ -336,6 +338,9 @@ pub enum Command {
     /// Manage DNS records
     #[command(subcommand)]
     Dns(DnsCommand),
+    /// Manage the domains of an app's customers
+    #[command(subcommand)]
+    Domain(DomainCommand),
     /// Manage TLS certificates for app domains
     #[command(subcommand)]
     Cert(CertCommand),

@@ -49,6 +49,9 @@ pub struct AddOperatorArguments {
     /// A domain that a deployer may add to its apps, or *.DOMAIN; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN")]
     pub domains: Vec<String>,
+    /// Let a deployer run `ctl domain add` with any name that no app has
+    #[arg(long)]
+    pub any_domain: bool,
     /// Let a deployer run code only in releases with `sandbox = true`
     #[arg(long)]
     pub require_sandbox: bool,

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use rung_api::endpoints::ListDomains;
 use rung_api::endpoints::{ListCertificates, ReadCertificate};
 use rung_api::{
     CertificateAuthority, CertificateChange, CertificateFiles, Change, ExternalAccount,
@@ -11,6 +12,7 @@ use rung_certificate::{CertificateError, Material};
 use rung_proto::{Code, Failure};
 
 use crate::args::CertCommand;
+use crate::args::DomainCommand;
 use crate::client::Client;
 use crate::files::{read_bytes, read_text};
 use crate::mutation;
@@ -98,4 +100,32 @@ fn authority_of(
         return Err(Failure::new(Code::Usage, "the email address is invalid"));
     }
     Ok(CertificateAuthority { directory, ca: ca.map(read_text).transpose()?, email })
+}
+
+pub async fn domain(
+    screen: &Screen,
+    client: &Client,
+    command: DomainCommand,
+) -> Result<Exit, Trouble> {
+    let (it, on) = match command {
+        DomainCommand::Add(arguments) => (arguments, true),
+        DomainCommand::Rm(arguments) => (arguments, false),
+        DomainCommand::Ls { app } => {
+            let domains = client.fetch(ListDomains::new(&app)).await?;
+            let all = rung_api::Certificates { authority: None, domains };
+            screen.show(
+                &all.domains,
+                |domains| domains.iter().map(|it| it.domain.clone()).collect(),
+                |_| screen.table(&certificates::domains(&all, now_ms())),
+            );
+            return Ok(Exit::Done);
+        }
+    };
+    mutation::run(
+        screen,
+        client,
+        Change::SetDomains { app: it.app, domains: it.domains, on },
+        &it.options,
+    )
+    .await
 }

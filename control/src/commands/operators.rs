@@ -51,6 +51,7 @@ async fn add(
         role,
         apps,
         domains,
+        any_domain,
         require_sandbox,
         ttl,
         no_expiry,
@@ -61,6 +62,7 @@ async fn add(
         role,
         apps: apps.into_iter().collect(),
         domains: domains.collect(),
+        any_domain,
         require_sandbox,
     };
     let undeployed = undeployed_apps(client, &grant).await?;

@@ -98,6 +98,12 @@ pub enum Change {
         networks: Vec<Prefix>,
         on: bool,
     },
+    /// Adds or removes up to 1,000 domains of an app, without a deploy.
+    SetDomains {
+        app: String,
+        domains: Vec<String>,
+        on: bool,
+    },
     /// `scale web 4`: instances of an app. The app may be left out while there is one.
     ScaleWeb {
         app: Option<String>,

@@ -55,6 +55,9 @@ pub struct Grant {
     /// `example.org`.
     #[serde(default)]
     pub domains: BTreeSet<String>,
+    /// Whether `ctl domain add` accepts any name that no app has, not even by a wildcard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_domain: bool,
     /// Whether a deployer may run code only in releases with `sandbox = true`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_sandbox: bool,

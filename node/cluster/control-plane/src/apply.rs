@@ -240,6 +240,7 @@ impl Attempt<'_> {
             | Command::SetMaintenance { .. }
             | Command::SetPageResult { .. }
             | Command::SetBlocked { .. }
+            | Command::SetDomains { .. }
             | Command::WithdrawFile { .. }
             | Command::StartRemoval { .. }
             | Command::RemoveApp { .. } => self.app_command(command)?,

@@ -19,6 +19,7 @@ mod backups;
 mod blocking;
 mod certificates;
 mod citus;
+mod customer_domains;
 mod data_centers;
 mod database_roles;
 mod database_settings;
@@ -144,6 +145,7 @@ pub fn plan(
             attachments::removal(apps::remove_app(app, state)?, app, &prepared, state)
         }
         Change::SetMaintenance { app, on } => maintenance::set(app, *on, state),
+        Change::SetDomains { app, domains, on } => customer_domains::set(app, domains, *on, state),
         Change::SetBlocked { app, networks, on } => blocking::set(app, networks, *on, state),
         Change::ScaleWeb { app, count } => scale::web(app.as_deref(), *count, state, view),
         Change::ScaleProcesses { app, process, min, max, target_wait_ms } => {

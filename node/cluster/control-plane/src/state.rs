@@ -59,6 +59,7 @@ pub mod citus;
 pub mod clock;
 pub mod command;
 pub mod copy_on_write;
+pub mod customer_domains;
 pub mod database_upgrades;
 pub mod formats;
 pub mod idempotency;
@@ -245,8 +246,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<CertificateAuthority>,
     /// By domain.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub certificates: BTreeMap<String, CertificateRecord>,
+    #[serde(default, skip_serializing_if = "CopyOnWrite::is_default")]
+    pub certificates: CopyOnWrite<BTreeMap<String, CertificateRecord>>,
     /// What an authority is told that asks for proofs, by their tokens.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub proofs: BTreeMap<String, ProofRecord>,
@@ -305,7 +306,7 @@ impl Default for State {
             cache_limits: CacheLimits::default(),
             domains: BTreeMap::new(),
             authority: None,
-            certificates: BTreeMap::new(),
+            certificates: CopyOnWrite::default(),
             proofs: BTreeMap::new(),
             backup: None,
             alerting: AlertSettings::default(),

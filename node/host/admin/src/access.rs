@@ -73,6 +73,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::RotatePasswords { app }
         | Change::SetMaintenance { app, .. }
         | Change::SetBlocked { app, .. }
+        | Change::SetDomains { app, .. }
         | Change::ScaleWeb { app: Some(app), .. }
         | Change::ScaleProcesses { app: Some(app), .. }
         | Change::Purge { purge: Purge::App(app) } => Right::Operate(app),

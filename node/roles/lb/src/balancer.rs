@@ -216,6 +216,18 @@ impl Balancer {
         self.shared.certificates.replace(certificates)
     }
 
+    /// Installs or removes a certificate with one name, beside those of [`Self::set_certificates`].
+    ///
+    /// # Errors
+    /// When its key is unusable.
+    pub fn set_customer_certificate(
+        &self,
+        domain: &str,
+        certificate: Option<Certificate>,
+    ) -> Result<(), LbError> {
+        self.shared.certificates.set_customer(domain, certificate)
+    }
+
     /// What certificate authorities are answered that want a proof, by their tokens
     /// (RFC 8555, 8.3).
     pub fn set_proofs(&self, proofs: BTreeMap<String, String>) {

@@ -362,6 +362,8 @@ declare! {
     LbApi {
         /// The certificate of each domain.
         ListCertificates: () => Certificates = get("roles/lb/certificates", AnyRole);
+        /// The domains that were added to an app, with their certificates.
+        ListDomains(app): () => Vec<DomainCertificate> = get("roles/lb/domains/{app}", Inspect);
         /// Checks a certificate and its key.
         ReadCertificate: CertificateFiles => IssuedCertificate =
             post("roles/lb/certificates/read", Admin);

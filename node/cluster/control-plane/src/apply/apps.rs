@@ -125,6 +125,17 @@ impl Attempt<'_> {
                 self.put_app(record);
                 Ok(())
             }
+            Command::SetDomains { app, domains, on } => {
+                let mut record = self.app(app)?;
+                if *on {
+                    record.domains.extend(domains.iter().cloned());
+                } else {
+                    let removed = domains.iter().filter(|it| record.domains.remove(*it));
+                    self.remove_certificates(removed);
+                }
+                self.put_app(record);
+                Ok(())
+            }
             Command::WithdrawFile { app, name, releases } => {
                 self.withdraw_file(app, name, releases)
             }
@@ -157,6 +168,7 @@ impl Attempt<'_> {
                 let record = self.stopped_app(app)?;
                 self.close_preview_hosts(&record);
                 self.retain_current_env(&record);
+                self.remove_certificates(record.domains.iter());
                 self.retain_staged_env(&record);
                 self.remove_runs_of(app);
                 self.machine.secrets.env.remove(app);

@@ -16,8 +16,9 @@ impl Attempt<'_> {
                 self.put(Update::Authority(authority));
                 self.machine.secrets.acme_account.clone_from(account);
                 // What the former one refused, this one may give.
-                let domains: Vec<String> =
-                    self.machine.state.certificates.keys().cloned().collect();
+                let failed =
+                    self.machine.state.certificates.iter().filter(|it| it.1.trouble.is_some());
+                let domains: Vec<String> = failed.map(|(domain, _)| domain.clone()).collect();
                 for domain in domains {
                     self.change_certificate(&domain, |record| record.trouble = None)?;
                 }
@@ -44,8 +45,11 @@ impl Attempt<'_> {
                     *record = CertificateRecord { issued, version, given, ..Default::default() };
                 })?;
                 self.machine.secrets.certificate_keys.insert(domain.clone(), key.clone());
-                let message = format!("{domain} has a new certificate");
-                self.event("certificate", message, None, None);
+                self.certificate_event(
+                    domain,
+                    "certificate",
+                    format!("{domain} has a new certificate"),
+                );
             }
             CertificateCommand::Failed { domain, trouble } => {
                 self.forget_proofs(domain);
@@ -54,7 +58,7 @@ impl Attempt<'_> {
                     record.trouble = Some(trouble.clone());
                 })?;
                 let message = format!("no certificate for {domain}: {}", trouble.why);
-                self.event("certificate-failed", message, None, None);
+                self.certificate_event(domain, "certificate-failed", message);
             }
             CertificateCommand::Want { domain } => {
                 self.change_certificate(domain, |record| {
@@ -62,10 +66,7 @@ impl Attempt<'_> {
                     record.trouble = None;
                 })?;
             }
-            CertificateCommand::Remove { domain } => {
-                self.put(Update::Certificate(domain.clone(), None));
-                self.machine.secrets.certificate_keys.remove(domain);
-            }
+            CertificateCommand::Remove { domain } => self.remove_certificates([domain]),
         }
         Ok(())
     }
@@ -75,17 +76,36 @@ impl Attempt<'_> {
         domain: &str,
         change: impl FnOnce(&mut CertificateRecord),
     ) -> Result<(), Failure> {
-        let known = &self.machine.state.certificates;
-        if !known.contains_key(domain) && known.len() >= MAX_CERTIFICATES {
+        let state = &self.machine.state;
+        let mut record = state.certificates.get(domain).cloned().unwrap_or_default();
+        change(&mut record);
+        if !record.has_sealed_chain() && !state.has_room_for_certificate(domain) {
             return refuse(
                 Code::Precondition,
                 format!("the cluster has reached the limit of {MAX_CERTIFICATES} certificates"),
             );
         }
-        let mut record = known.get(domain).cloned().unwrap_or_default();
-        change(&mut record);
         self.put(Update::Certificate(domain.to_owned(), Some(Box::new(record))));
         Ok(())
+    }
+
+    pub(super) fn remove_certificates<'a>(
+        &mut self,
+        domains: impl IntoIterator<Item = &'a String>,
+    ) {
+        for domain in domains {
+            if self.machine.state.certificates.contains_key(domain) {
+                self.put(Update::Certificate(domain.clone(), None));
+                self.machine.secrets.certificate_keys.remove(domain);
+            }
+        }
+    }
+
+    /// Those of customers' domains would displace all other events.
+    fn certificate_event(&mut self, domain: &str, kind: &'static str, message: String) {
+        if self.machine.state.app_of_domain(domain).is_none() {
+            self.event(kind, message, None, None);
+        }
     }
 
     fn forget_proofs(&mut self, domain: &str) {

@@ -108,7 +108,7 @@ impl Attempt<'_> {
     fn remove_keys_from_chains(&mut self) {
         let mut records = self.machine.state.certificates.clone();
         let mut taken: BTreeSet<u64> = records.values().map(|record| record.version).collect();
-        for (domain, record) in &mut records {
+        for (domain, record) in records.iter_mut() {
             let exposed = record.issued.as_mut().filter(|issued| has_private_key(&issued.chain));
             let Some(issued) = exposed else { continue };
             issued.chain = only_certificates(&issued.chain);

@@ -47,6 +47,7 @@ impl Attempt<'_> {
         (app.paused, app.restoring) = (restored.paused, false);
         app.maintenance |= restored.maintenance;
         app.blocked.extend(&restored.blocked);
+        app.domains.extend(restored.domains.iter().cloned());
         self.put_app(app);
         let Some(current) = restored.current else { return Ok(()) };
         self.set_current(name, current)?;

@@ -1,6 +1,7 @@
 //! Which domains should have a certificate, and when it is asked for. Pure: the node that
 //! leads does the asking.
 
+pub mod customers;
 mod orders;
 pub mod schedule;
 

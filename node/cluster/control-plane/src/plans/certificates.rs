@@ -88,7 +88,11 @@ fn add(certificate: &IssuedCertificate, key: Sealed, state: &State) -> NewOperat
         .map(|(name, _)| Command::Certificates(CertificateCommand::Remove { domain: name.clone() }))
         .collect();
     // An older node may have read the files, and left the key in the chain.
-    let chain = only_certificates(&certificate.chain);
+    let chain = if state.seals_chain(certificate) {
+        String::new()
+    } else {
+        only_certificates(&certificate.chain)
+    };
     let (certificate, subject) =
         (IssuedCertificate { chain, ..certificate.clone() }, subject(&domain));
     let put = CertificateCommand::Put { domain, certificate, key, given: true };
@@ -125,7 +129,7 @@ fn renew(domain: &str, state: &State) -> Result<NewOperation, Failure> {
             .next("enable them with `ctl cert auto`"));
     }
     let names = ManagedNames::of(state);
-    if !names.contains(domain) {
+    if !names.contains(domain) && state.app_of_domain(domain).is_none() {
         return Err(unknown(domain, state));
     }
     // A companion is renewed with the certificate that it is part of.
@@ -140,7 +144,8 @@ fn renew(domain: &str, state: &State) -> Result<NewOperation, Failure> {
 }
 
 fn unknown(domain: &str, state: &State) -> Failure {
-    let known: Vec<&str> = state.certificates.keys().map(String::as_str).collect();
+    let known = state.certificates.keys().filter(|it| state.app_of_domain(it).is_none());
+    let known: Vec<&str> = known.map(String::as_str).collect();
     let why = match known[..] {
         [] => "the cluster has no certificates yet".to_owned(),
         _ => format!("the cluster has certificates for {}", known.join(", ")),

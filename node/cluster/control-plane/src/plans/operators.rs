@@ -94,6 +94,10 @@ fn check_grant(grant: &Grant) -> Result<(), Failure> {
         return Err(usage(format!("the role {} applies to the whole cluster", grant.role))
             .next("remove --app and --domain, or use --role deployer"));
     }
+    if !is_deployer && grant.any_domain {
+        return Err(usage("--any-domain applies only to deployers")
+            .next("remove it, or use --role deployer"));
+    }
     if !is_deployer && grant.require_sandbox {
         return Err(usage("--require-sandbox applies only to deployers")
             .next("remove it, or use --role deployer"));

@@ -526,6 +526,7 @@ impl Planner<'_> {
 
     /// An app that has releases keeps them, and gets only the one that was current.
     fn configuration(&self, saved: &AppRecord) -> RestoredApp {
+        let taken = super::customer_domains::Taken::of(&self.request.name, self.state);
         let mut restored = RestoredApp {
             name: self.request.name.clone(),
             releases: saved.releases.clone(),
@@ -538,6 +539,7 @@ impl Planner<'_> {
             paused: true,
             maintenance: saved.maintenance,
             blocked: saved.blocked.iter().copied().collect(),
+            domains: saved.domains.iter().filter(|it| taken.check(it).is_ok()).cloned().collect(),
         };
         // The app uses the stores that it used at the time of the backup.
         let stores = self.request.stores.iter().filter(|it| it.further.is_none());
@@ -556,6 +558,7 @@ impl Planner<'_> {
         // The app keeps the mode that it has when the restore ends.
         restored.maintenance = false;
         restored.blocked.clear();
+        restored.domains.clear();
         restored.paused = existing.paused || self.request.name != self.request.original;
         for release in restored.releases.values_mut() {
             let same = existing.releases.values().filter(|it| it.digest == release.digest);

@@ -7,7 +7,7 @@ use rung_bundle::Manifest;
 use rung_proto::{Code, Digest, Failure, Role};
 
 use crate::queries::view::View;
-use crate::state::{NodeRecord, Pin, State};
+use crate::state::{AppRecord, NodeRecord, Pin, State};
 
 impl State {
     /// The operator whose token has this hash.
@@ -74,6 +74,19 @@ pub fn forbidden_domain<'a>(
     let bucket = bucket_domain(manifest).filter(|domain| !is_known_bucket(domain));
     let mut new = sites.chain(bucket).map(String::as_str);
     new.find(|domain| !covers(grant, domain) || takes_foreign_host(domain))
+}
+
+/// Whether a deployer may give its app a customer's domain.
+pub fn may_add_domain(grant: &Grant, domain: &str, state: &State) -> bool {
+    let has_it = |app: &&AppRecord| {
+        let mut manifests = app.releases.values().map(|it| &it.manifest);
+        manifests.any(|it| it.domains().chain(bucket_domain(it)).any(|own| overlaps(domain, own)))
+    };
+    let owners = Vec::from_iter(state.apps.values().filter(has_it));
+    let is_foreign = owners.iter().any(|app| !grant.covers_app(&app.name));
+    grant.domains.contains(domain)
+        || covers(grant, domain) && !is_foreign
+        || grant.any_domain && owners.is_empty()
 }
 
 /// Whether an app with `domain` could get requests for another app's domain, including the hosts

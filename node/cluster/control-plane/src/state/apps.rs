@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CronRecord, State};
 use crate::state::bindings::{ByRole, verifier_fields};
+use crate::state::copy_on_write::CopyOnWrite;
 use crate::state::passwords::PasswordChange;
 use crate::state::release_history::ReleaseHistory;
 
@@ -169,6 +170,9 @@ pub struct AppRecord {
     /// The client networks that get 403. Since format 18.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub blocked: BTreeSet<Prefix>,
+    /// See [`crate::state::customer_domains`].
+    #[serde(default, skip_serializing_if = "CopyOnWrite::is_default")]
+    pub domains: CopyOnWrite<BTreeSet<String>>,
     /// Set by a restore: its workers and cron jobs do not run until an operator resumes them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
@@ -334,14 +338,15 @@ impl AppRecord {
     /// is on its way is there. No path stands for all that nobody else names.
     pub(crate) fn claims(&self, domain: &str, paths: &[String]) -> bool {
         let newest = self.releases.keys().next_back().copied();
-        self.releases.iter().any(|(number, release)| {
-            let (manifest, own) = (&release.manifest, release.manifest.paths());
-            let has_path =
-                own.is_empty() && paths.is_empty() || own.iter().any(|path| paths.contains(path));
-            (self.runs(*number) || newest == Some(*number))
-                && has_path
-                && manifest.domains().any(|own| own == domain)
-        })
+        self.domains.contains(domain)
+            || self.releases.iter().any(|(number, release)| {
+                let (manifest, own) = (&release.manifest, release.manifest.paths());
+                let has_path = own.is_empty() && paths.is_empty()
+                    || own.iter().any(|path| paths.contains(path));
+                (self.runs(*number) || newest == Some(*number))
+                    && has_path
+                    && manifest.domains().any(|own| own == domain)
+            })
     }
 }
 

@@ -44,7 +44,7 @@ impl AppRecord {
     }
 
     /// The manifests of the releases that run, and of the newest, which may be about to.
-    fn active_manifests(&self) -> impl Iterator<Item = &Manifest> {
+    pub(crate) fn active_manifests(&self) -> impl Iterator<Item = &Manifest> {
         let newest = self.releases.keys().next_back().copied();
         (self.releases.iter())
             .filter(move |(number, _)| self.runs(**number) || newest == Some(**number))

@@ -292,6 +292,12 @@ pub enum Command {
         networks: Vec<rung_proto::Prefix>,
         on: bool,
     },
+    /// Adds or removes customers' domains. A removal includes their certificates.
+    SetDomains {
+        app: String,
+        domains: Vec<String>,
+        on: bool,
+    },
     /// Takes an app down; its record goes when the last instance has.
     StartRemoval {
         app: String,

@@ -100,6 +100,8 @@ pub struct RestoredApp {
     /// Added to the networks that the app blocks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked: Vec<rung_proto::Prefix>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
 }
 
 /// Work on a backup that one node does for a step of an operation.

@@ -9,6 +9,8 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 
+use super::copy_on_write::CopyOnWrite;
+
 /// The key that a cluster's voters share.
 #[derive(Clone)]
 pub struct ClusterKey(LessSafeKey, [u8; 32]);
@@ -16,7 +18,7 @@ pub struct ClusterKey(LessSafeKey, [u8; 32]);
 /// A ciphertext: ChaCha20-Poly1305 (RFC 8439) with a random nonce in front.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Sealed(#[serde(with = "serde_bytes")] Vec<u8>);
+pub struct Sealed(CopyOnWrite<serde_bytes::ByteBuf>);
 
 impl Sealed {
     pub(crate) fn size(&self) -> usize {
@@ -67,7 +69,7 @@ impl ClusterKey {
             .expect("the plaintext is far below the cipher's limit");
         let mut sealed = nonce.to_vec();
         sealed.append(&mut bytes);
-        Sealed(sealed)
+        Sealed(serde_bytes::ByteBuf::from(sealed).into())
     }
 
     /// Decrypts.
@@ -111,6 +113,9 @@ mod tests {
         let mut changed = sealed.clone();
         *changed.0.last_mut().unwrap() ^= 1;
         assert_eq!(key.open("env/notes", &changed), Err(WrongKey));
-        assert_eq!(key.open("env/notes", &Sealed(vec![1, 2])), Err(WrongKey));
+        assert_eq!(
+            key.open("env/notes", &Sealed(serde_bytes::ByteBuf::from([1, 2]).into())),
+            Err(WrongKey)
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use rung_proto::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::state::copy_on_write::CopyOnWrite;
 use crate::state::sealed::Sealed;
 
 /// SHA-256 of a token's secret, or of a joiner's public key.

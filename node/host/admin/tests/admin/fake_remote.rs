@@ -52,7 +52,13 @@ impl FakeOperators {
         let apps = app.into_iter().map(str::to_owned).collect();
         self.state().operators.push(Operator {
             name: name.to_owned(),
-            grant: Grant { role, apps, domains: [].into(), require_sandbox: false },
+            grant: Grant {
+                role,
+                apps,
+                domains: [].into(),
+                any_domain: false,
+                require_sandbox: false,
+            },
             token_hash: sha256(&token.secret),
             created_ms: 0,
             created_by: "root".to_owned(),

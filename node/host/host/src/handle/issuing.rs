@@ -51,10 +51,14 @@ impl Host {
     pub async fn keep_certificate(
         &self,
         domain: String,
-        certificate: IssuedCertificate,
+        mut certificate: IssuedCertificate,
         key: &str,
     ) -> Result<(), Failure> {
-        let key = self.leader_requests.seal_certificate_key(&domain, key)?;
+        let secret = self.leader_requests.secret_of(&certificate, key);
+        if secret != key {
+            certificate.chain.clear();
+        }
+        let key = self.leader_requests.seal_certificate_key(&domain, &secret)?;
         let given = false;
         self.certificates(CertificateCommand::Put { domain, certificate, key, given }).await
     }

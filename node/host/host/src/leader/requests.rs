@@ -339,7 +339,7 @@ impl LeaderRequests {
                     CertificateChange::Manual => self.secrets().acme_account,
                     CertificateChange::Add { certificate, key } => {
                         let domain = certificate.names.first().cloned().unwrap_or_default();
-                        Some(self.seal_certificate_key(&domain, key)?)
+                        Some(self.seal_certificate_key(&domain, &self.secret_of(certificate, key))?)
                     }
                     _ => None,
                 };
@@ -364,6 +364,14 @@ impl LeaderRequests {
     }
 
     // Certificates of apps' domains.
+
+    /// What is sealed for a certificate: its key, and for a customer's domain also its chain.
+    pub(crate) fn secret_of(&self, certificate: &rung_api::IssuedCertificate, key: &str) -> String {
+        match self.control.state().seals_chain(certificate) {
+            true => format!("{key}\n{}", certificate.chain),
+            false => key.to_owned(),
+        }
+    }
 
     /// Seals the key of a certificate for the log.
     ///

@@ -12,7 +12,10 @@ pub(super) fn evaluate(state: &State, now_ms: u64, threshold_ms: u64) -> Verdict
     let hosts = LazyCell::new(|| hosts(state));
     let mut verdicts = Verdicts::new();
     for (domain, record) in &state.certificates {
-        let Some(issued) = &record.issued else { continue };
+        // A customer may leave at any time, which is no reason to wake an operator.
+        let Some(issued) = record.issued.as_ref().filter(|_| !record.has_sealed_chain()) else {
+            continue;
+        };
         // Automatic renewal is due with a third of the lifetime left, however short that is.
         let lifetime_ms = issued.until_ms.saturating_sub(issued.from_ms);
         let limit_ms = if record.given { threshold_ms } else { threshold_ms.min(lifetime_ms / 4) };

@@ -243,6 +243,7 @@ pub(super) fn rename(restore: &mut Restore, name: &str) {
     name.clone_into(&mut restore.name);
     let Some(app) = &mut restore.app else { return };
     name.clone_into(&mut app.name);
+    app.domains = Default::default();
     for manifest in app.releases.values_mut().map(|release| &mut release.manifest) {
         name.clone_into(&mut manifest.name);
         if !manifest.domain.is_empty() {

@@ -1,6 +1,7 @@
 //! The certificates that a load balancer serves: the operator's files in `tls/` of the data
 //! directory, the cluster's, and a self-signed one for the remaining domains.
 
+mod customers;
 mod files;
 mod selection;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use rung_host::machine::data_dir::DataDir;
 use rung_lb::{Balancer, Certificate, covers};
 use rustls_pki_types::PrivateKeyDer;
 
+pub use self::customers::{CUSTOMERS, customer_certificates};
 use self::files::FileError;
 pub use self::files::Pair;
 use self::selection::Candidates;

@@ -11,7 +11,9 @@ use rung_api::{
 };
 use rung_certificate::{CertificateError, KeyedChain};
 use rung_control_plane::State;
+use rung_control_plane::decisions::certificates::customers::{SharedCertificates, is_eligible};
 use rung_control_plane::decisions::certificates::{ManagedNames, shown};
+use rung_control_plane::state::CertificateRecord;
 use rung_host::Host;
 use rung_host::handle::role::{endpoint, respond};
 use rung_host::machine::clock::now_ms;
@@ -32,6 +34,7 @@ pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure>
             domains.iter_mut().for_each(|domain| apply_own_file(domain, &own, &state));
             respond(&it, &Certificates { authority: state.authority.clone(), domains })
         }
+        LbApi::ListDomains(it) => respond(&it, &customers(&it.app, &host.control.state())?),
         LbApi::VisitApp(it) => respond(&it, &visit(host, &it.address, &it.host, &it.path).await?),
         LbApi::ReadCertificate(it) => {
             let files = request.body(&it)?;
@@ -53,7 +56,7 @@ pub async fn answer(host: &Host, request: RoleRequest) -> Result<Bytes, Failure>
 fn read(files: &CertificateFiles, state: &State) -> Result<IssuedCertificate, CertificateError> {
     let mut keyed = rung_certificate::read(&[files.chain.as_bytes(), files.key.as_bytes()])?;
     let known = state.certificates.values().flat_map(|record| &record.issued);
-    keyed.complete(known.map(|issued| issued.chain.as_str()), now_ms());
+    keyed.complete(known.map(|it| it.chain.as_str()).filter(|it| !it.is_empty()), now_ms());
     keyed.check(now_ms())?;
     Ok(issued(&keyed))
 }
@@ -80,12 +83,32 @@ fn domains(state: &State) -> Vec<DomainCertificate> {
     let issued = state.certificates.values().flat_map(|record| &record.issued);
     let certified: BTreeSet<&String> = issued.flat_map(|issued| &issued.names).collect();
     let names = managed.iter().filter(|name| managed.is_explicit(name) || certified.contains(name));
-    let names: BTreeSet<&String> = names.chain(state.certificates.keys()).collect();
-    names.into_iter().map(|name| domain(name.clone(), state)).collect()
+    let names: BTreeSet<&String> = names
+        .chain(state.certificates.keys().filter(|it| state.app_of_domain(it).is_none()))
+        .collect();
+    let served = |name: &str| shown(name, state, now_ms()).map(|(_, record)| record);
+    names.into_iter().map(|name| domain(name.clone(), served(name), state)).collect()
 }
 
-fn domain(domain: String, state: &State) -> DomainCertificate {
-    let record = shown(&domain, state, now_ms()).map(|(_, record)| record);
+/// The domains of `ctl domain`, each with the reason if it has no certificate.
+fn customers(app: &str, state: &State) -> Result<Vec<DomainCertificate>, Failure> {
+    let missing = || Failure::new(Code::NotFound, format!("there is no app {app}"));
+    let shared = SharedCertificates::of(state, now_ms());
+    let describe = |name: &String| {
+        let mut listed = domain(name.clone(), shared.served(name, state), state);
+        let why = match &state.authority {
+            None => "automatic certificates are disabled",
+            Some(_) if !is_eligible(name, state) => "no public CA certifies such a name",
+            Some(_) => "it waits for its order, within the CA's rate limit",
+        };
+        listed.problem = listed.problem.or(listed.until_ms.is_none().then(|| why.to_owned()));
+        listed.next_ms.take_if(|it| *it == 0);
+        listed
+    };
+    Ok(state.apps.get(app).ok_or_else(missing)?.domains.iter().map(describe).collect())
+}
+
+fn domain(domain: String, record: Option<&CertificateRecord>, state: &State) -> DomainCertificate {
     let trouble = state.certificates.get(&domain).and_then(|own| own.trouble.as_ref());
     DomainCertificate {
         source: match record {
@@ -135,5 +158,15 @@ pub fn findings(state: &State) -> Vec<Finding> {
         let next = "add a certificate with a new key using `ctl cert add`, and revoke the old one";
         Finding::new(Severity::Warning, "certificates", message, next)
     });
-    domains(state).into_iter().filter_map(finding).chain(exposed).collect()
+    // Their DNS is the customers' concern, so only failed orders count.
+    let has_failed = |it: &&CertificateRecord| it.trouble.as_ref().is_some_and(|it| it.tries > 0);
+    let customers = state.apps.values().filter_map(|app| {
+        let failed =
+            app.domains.iter().filter_map(|it| state.certificates.get(it)).filter(has_failed);
+        let (name, count) = (&app.name, Some(failed.count()).filter(|it| *it > 0)?);
+        let message = format!("the CA has refused {count} of the added domains of {name}");
+        let next = format!("see `ctl domain ls {name}`");
+        Some(Finding::new(Severity::Warning, "certificates", message, &next).of_app(name))
+    });
+    domains(state).into_iter().filter_map(finding).chain(exposed).chain(customers).collect()
 }

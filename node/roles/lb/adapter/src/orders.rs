@@ -2,6 +2,7 @@
 //! node, and orders only on the control leader. An order that a crash interrupts starts over.
 
 mod challenges;
+mod customers;
 mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
 use tokio::time::timeout;
 
 use self::challenges::ClusterHooks;
+use self::customers::{Customers, Outcome};
 use self::windows::RenewalWindows;
 
 /// How often renewals are checked for while the control state does not change.
@@ -64,6 +66,12 @@ struct Orders {
     authority: Option<CertificateAuthority>,
     pacing: Pacing,
     windows: RenewalWindows,
+    customers: Customers,
+}
+
+/// Places single orders.
+struct Orderer {
+    host: Arc<Host>,
 }
 
 /// The times before which something is not attempted. `ctl cert renew` ignores them.
@@ -77,9 +85,19 @@ struct Pacing {
     renewals: BTreeMap<String, Instant>,
 }
 
+/// What must wait after an order.
+#[derive(Clone, Copy)]
+enum Pause {
+    None,
+    Renewal(Duration),
+    Orders(Duration),
+}
+
 enum OrdersMessage {
     /// The control state has changed, or a renewal may be due.
     Reconcile,
+    /// The attempt for a customer's domain has ended.
+    Finished(String, Outcome),
 }
 
 pub fn spec(host: Arc<Host>) -> ChildSpec {
@@ -87,7 +105,13 @@ pub fn spec(host: Arc<Host>) -> ChildSpec {
         cx.watch(host.control.watch_state(), || OrdersMessage::Reconcile);
         cx.every(RENEWAL_INTERVAL, || OrdersMessage::Reconcile);
         let (pacing, windows) = Default::default();
-        Orders { host: Arc::clone(&host), authority: None, pacing, windows }
+        Orders {
+            host: Arc::clone(&host),
+            authority: None,
+            pacing,
+            windows,
+            customers: Customers::new(cx),
+        }
     })
 }
 
@@ -95,14 +119,16 @@ impl Actor for Orders {
     type Message = OrdersMessage;
     const INTERRUPTIBLE: bool = true;
 
-    async fn handle(
-        &mut self,
-        OrdersMessage::Reconcile: OrdersMessage,
-        _: &Context<OrdersMessage>,
-    ) -> TaskResult {
-        if let Err(failure) = Box::pin(self.reconcile()).await {
+    async fn handle(&mut self, message: OrdersMessage, cx: &Context<OrdersMessage>) -> TaskResult {
+        if let OrdersMessage::Finished(domain, outcome) = message {
+            if let Outcome::Ordered(pause) = outcome {
+                self.pacing.apply(&domain, pause);
+            }
+            self.customers.finish(domain, outcome);
+        } else if let Err(failure) = Box::pin(self.reconcile()).await {
             tracing::warn!(role = "lb", %failure, "the result of an order was not stored");
         }
+        self.customers.start(&self.host, &self.pacing, cx);
         Ok(())
     }
 }
@@ -131,10 +157,15 @@ impl Orders {
             };
             attempted.insert(order.domain.clone());
             if order.is_requested || !order.is_implicit || self.has_address(&order.domain).await {
-                self.place(&order, authority, &state).await?;
+                let pause = self.orderer().place(&order, authority, &state).await?;
+                self.pacing.apply(&order.domain, pause);
             }
         }
         Ok(())
+    }
+
+    fn orderer(&self) -> Orderer {
+        Orderer { host: Arc::clone(&self.host) }
     }
 
     fn warn_of_limit(&mut self, excess: &[Order]) {
@@ -159,35 +190,55 @@ impl Orders {
         found
     }
 
+    async fn poll_windows(&mut self, authority: &CertificateAuthority, state: &State) {
+        let due = self.windows.due(state);
+        if due.is_empty() || self.pacing.polls.is_some() || self.pacing.orders.is_some() {
+            return;
+        }
+        let polled = match self.orderer().client(authority).await {
+            Ok(client) => self.windows.poll(&client, &due).await.map_err(OrderError::from),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = polled {
+            tracing::warn!(role = "lb", %error, "renewal information is unavailable");
+            self.pacing.polls = Some(Instant::now() + POLL_RETRY_DELAY.max(error.retry_after()));
+        }
+    }
+}
+
+impl Orderer {
     /// Stores the certificate, or the cause of the failure.
     #[tracing::instrument(skip_all, fields(domain = order.domain))]
     async fn place(
-        &mut self,
+        &self,
         order: &Order,
         authority: &CertificateAuthority,
         state: &State,
-    ) -> Result<(), Failure> {
+    ) -> Result<Pause, Failure> {
         tracing::info!(role = "lb", "ordering a certificate");
         let ordered = timeout(ORDER_TIMEOUT, Box::pin(self.order(order, authority, state))).await;
         let timed_out = |_| Err(AcmeError::Timeout { retry_after: Duration::ZERO }.into());
-        let Err(error) = ordered.unwrap_or_else(timed_out) else { return Ok(()) };
-        if matches!(error, OrderError::Acme(AcmeError::Unavailable { .. })) {
-            self.pacing.orders = Some(Instant::now() + error.retry_after());
-        }
+        let error = match ordered.unwrap_or_else(timed_out) {
+            Ok(gap) => return Ok(Pause::Renewal(gap)),
+            Err(error) => error,
+        };
+        let is_down = matches!(error, OrderError::Acme(AcmeError::Unavailable { .. }));
         let delay_ms = u64::try_from(error.retry_after().as_millis()).unwrap_or(u64::MAX);
         let trouble = trouble(&order.domain, error.to_string(), delay_ms, state, now_ms());
-        self.host.no_certificate(order.domain.clone(), trouble).await
+        self.host.no_certificate(order.domain.clone(), trouble).await?;
+        Ok(if is_down { Pause::Orders(error.retry_after()) } else { Pause::None })
     }
 
     async fn order(
-        &mut self,
+        &self,
         order: &Order,
         authority: &CertificateAuthority,
         state: &State,
-    ) -> Result<(), OrderError> {
+    ) -> Result<Duration, OrderError> {
         let Order { domain, required, optional, .. } = order;
         let required = [std::slice::from_ref(domain), required].concat();
-        let current = state.certificates.get(domain).filter(|record| !record.given);
+        let current =
+            state.certificates.get(domain).filter(|it| !it.given && !it.has_sealed_chain());
         let replaces = current.and_then(|it| it.issued.as_ref()).map(|it| it.chain.as_str());
         let request = Request { required: &required, optional, replaces };
         let hooks = ClusterHooks { host: &self.host, domain };
@@ -202,10 +253,9 @@ impl Orders {
             return Err(OrderError::WrongNames);
         }
         let lifetime = Duration::from_millis(issued.until_ms.saturating_sub(issued.from_ms));
-        let next = Instant::now() + MIN_RENEWAL_GAP.min(lifetime / 4);
+
         self.store(domain, issued, &keyed.key_pem(), state).await?;
-        self.pacing.renewals.insert(domain.clone(), next);
-        Ok(())
+        Ok(MIN_RENEWAL_GAP.min(lifetime / 4))
     }
 
     /// `before` is the state from which the order was planned.
@@ -231,21 +281,6 @@ impl Orders {
         Ok(())
     }
 
-    async fn poll_windows(&mut self, authority: &CertificateAuthority, state: &State) {
-        let due = self.windows.due(state);
-        if due.is_empty() || self.pacing.polls.is_some() || self.pacing.orders.is_some() {
-            return;
-        }
-        let polled = match self.client(authority).await {
-            Ok(client) => self.windows.poll(&client, &due).await.map_err(OrderError::from),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = polled {
-            tracing::warn!(role = "lb", %error, "renewal information is unavailable");
-            self.pacing.polls = Some(Instant::now() + POLL_RETRY_DELAY.max(error.retry_after()));
-        }
-    }
-
     /// A new client each time, so that changes of the account and the trust store apply.
     async fn client(&self, authority: &CertificateAuthority) -> Result<Client, OrderError> {
         let account = self.host.acme_account()?;
@@ -259,12 +294,20 @@ impl Orders {
 /// The orders whose result the control state can store, and the others. Without a stored result
 /// there is no back-off, so the CA would issue the same certificate until its rate limit.
 fn by_capacity(orders: Vec<Order>, state: &State) -> (Vec<Order>, Vec<Order>) {
-    let records = &state.certificates;
-    let fits = |it: &Order| records.len() < MAX_CERTIFICATES || records.contains_key(&it.domain);
-    orders.into_iter().partition(fits)
+    orders.into_iter().partition(|it| state.has_room_for_certificate(&it.domain))
 }
 
 impl Pacing {
+    fn apply(&mut self, domain: &str, pause: Pause) {
+        match pause {
+            Pause::None => {}
+            Pause::Renewal(gap) => {
+                _ = self.renewals.insert(domain.to_owned(), Instant::now() + gap)
+            }
+            Pause::Orders(delay) => self.orders = Some(Instant::now() + delay),
+        }
+    }
+
     fn expire(&mut self, state: &State) {
         let now = Instant::now();
         self.orders.take_if(|until| *until <= now);

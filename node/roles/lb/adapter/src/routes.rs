@@ -44,6 +44,7 @@ struct Routes {
     avoided: BTreeMap<NodeId, bool>,
     /// The domains and files of the installed certificates.
     installed: Option<(Vec<String>, Fingerprint)>,
+    has_customer_certificates: watch::Receiver<bool>,
 }
 
 pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<()>) -> ChildSpec {
@@ -57,6 +58,15 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
             cx.watch(s3, changed);
         }
         cx.watch(files.clone(), || RoutesMessage::CheckCertificates);
+        let (is_ready, has_customer_certificates) = watch::channel(false);
+        let (own_host, own_balancer) = (Arc::clone(host), Arc::clone(&balancer));
+        cx.child(certificates::customer_certificates(
+            own_host,
+            own_balancer,
+            files.clone(),
+            is_ready,
+        ))
+        .keep();
         let (loaded, error_pages) = watch::channel(error_pages::Loaded::new());
         cx.watch(error_pages.clone(), changed);
         cx.child(error_pages::spec(role.role, Arc::clone(host), loaded)).keep();
@@ -71,6 +81,7 @@ pub fn spec(role: Arc<LbRole>, balancer: Arc<Balancer>, files: watch::Receiver<(
             error_pages,
             avoided: BTreeMap::new(),
             installed: None,
+            has_customer_certificates,
         }
     })
 }
@@ -120,7 +131,12 @@ impl Routes {
             let manifest = state.apps.get(app).and_then(|app| app.manifest());
             manifest.is_some_and(|manifest| manifest.domains().any(|own| own == domain))
         });
-        let domains: Vec<_> = table.apps.iter().flat_map(|app| app.domains.clone()).collect();
+        // A self-signed certificate would list every customer.
+        let declared = table.apps.iter().flat_map(|route| {
+            let app = state.apps.get(&route.name);
+            route.domains.iter().filter(move |it| app.is_none_or(|app| !app.domains.contains(*it)))
+        });
+        let domains: Vec<_> = declared.cloned().collect();
         if !self.balancer.update(table).await {
             tracing::error!("a data-plane thread did not apply the routing table");
             return self.retry.set(RETRY_DELAY);
@@ -128,6 +144,7 @@ impl Routes {
         self.serve_challenges(&state);
         if self.installed.as_ref().is_none_or(|(installed, _)| *installed != domains) {
             self.install_certificates(domains).await;
+            drop(self.has_customer_certificates.wait_for(|it| *it).await);
             self.balancer.resume().await;
         }
         self.acknowledge(&soft);

@@ -91,7 +91,8 @@ pub fn routes<'a>(
         set_standby(&mut targets, |id| !rollout.incoming.contains(&id));
         set_warm(&mut targets, app.want(None), |node| state.is_away(node, app.web_home()));
         let manifest = app.manifest();
-        let domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
+        let mut domains = manifest.map(|manifest| manifest.hosts()).unwrap_or_default();
+        domains.extend(app.domains.iter().filter(|_| !is_private).cloned());
         let routing = manifest.and_then(|it| it.web.routing.clone()).unwrap_or_default();
         let has_cdn = manifest.is_some_and(|it| it.cdn.is_some());
         let mut main = AppRoute {

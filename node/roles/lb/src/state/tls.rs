@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -25,6 +26,8 @@ pub struct Certificate {
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
     current: ArcSwap<ByName>,
+    /// Each has one name. There can be thousands, so they are changed one by one.
+    customers: RwLock<HashMap<String, Arc<CertifiedKey>>>,
 }
 
 #[derive(Debug, Default)]
@@ -62,27 +65,41 @@ impl Certificates {
         Ok(())
     }
 
+    /// Installs or removes the certificate of a customer's domain.
+    pub fn set_customer(
+        &self,
+        domain: &str,
+        certificate: Option<Certificate>,
+    ) -> Result<(), LbError> {
+        let key =
+            certificate.map(|it| CertifiedKey::from_der(it.chain, it.key, &provider())).transpose();
+        match key.map_err(|source| LbError::Certificate { domain: domain.to_owned(), source })? {
+            Some(key) => self.customers.write().insert(domain.to_owned(), Arc::new(key)),
+            None => self.customers.write().remove(domain),
+        };
+        Ok(())
+    }
+
+    fn find(&self, current: &ByName, name: &str) -> Option<Arc<CertifiedKey>> {
+        let exact =
+            current.names.get(name).cloned().or_else(|| self.customers.read().get(name).cloned());
+        exact.or_else(|| current.names.get(&wildcard(name)?).cloned())
+    }
+
     /// Whether an authority gave the certificate that clients get for `host`.
     pub fn has_issued(&self, host: &str) -> bool {
         let current = self.current.load();
         let is_issued = |key: &Arc<CertifiedKey>| {
             !current.self_signed.iter().any(|other| Arc::ptr_eq(other, key))
         };
-        current.find(host).is_some_and(is_issued)
+        self.find(&current, host).as_ref().is_some_and(is_issued)
     }
 
     /// Whether the certificate that clients get for `name` is the one for `host` as well.
     pub fn serves_both(&self, name: &str, host: &str) -> bool {
         let current = self.current.load();
-        let (one, other) = (current.find(name), current.find(host));
-        one.zip(other).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
-    }
-}
-
-impl ByName {
-    fn find(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
-        let wildcard = || self.names.get(&wildcard(name)?);
-        self.names.get(name).or_else(wildcard)
+        let (one, other) = (self.find(&current, name), self.find(&current, host));
+        one.zip(other).is_some_and(|(one, other)| Arc::ptr_eq(&one, &other))
     }
 }
 
@@ -108,7 +125,7 @@ impl ResolvesServerCert for Certificates {
         let current = self.current.load();
         let Some(name) = hello.server_name() else { return current.default.clone() };
         let name = name.to_ascii_lowercase();
-        current.find(&name).or(current.default.as_ref()).cloned()
+        self.find(&current, &name).or_else(|| current.default.clone())
     }
 }
 

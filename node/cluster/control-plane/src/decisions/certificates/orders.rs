@@ -117,7 +117,7 @@ pub fn due(state: &State, windows: &Windows, now_ms: u64) -> Vec<Order> {
 }
 
 /// Whether the CA is the operator's own, which may certify names that are not public.
-fn is_private(authority: &CertificateAuthority) -> bool {
+pub(super) fn is_private(authority: &CertificateAuthority) -> bool {
     let address = authority.directory.trim_start_matches("https://");
     let host = address.split(['/', ':']).next().unwrap_or_default().to_ascii_lowercase();
     authority.ca.is_some() || host.parse::<IpAddr>().is_ok() || !is_public(&host)
@@ -185,6 +185,6 @@ pub fn trouble(host: &str, why: String, retry_after_ms: u64, state: &State, now:
     Trouble { why, tries, next_ms: now.saturating_add(delay) }
 }
 
-fn validity(issued: &IssuedCertificate) -> Period {
+pub(super) fn validity(issued: &IssuedCertificate) -> Period {
     Period { start_ms: issued.from_ms, end_ms: issued.until_ms }
 }

@@ -12,7 +12,13 @@ const HASH: Digest = Digest([1; 32]);
 
 fn grant(role: OperatorRole, apps: &[&str], domains: &[&str]) -> Grant {
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    Grant { role, apps: set(apps), domains: set(domains), require_sandbox: false }
+    Grant {
+        role,
+        apps: set(apps),
+        domains: set(domains),
+        any_domain: false,
+        require_sandbox: false,
+    }
 }
 
 fn add(name: &str, grant: Grant) -> Change {
@@ -247,5 +253,26 @@ fn a_pattern_covers_only_app_names_with_its_prefix() {
     assert!(grant.covers_app("shop-pr-7") && grant.covers_app("blog"));
     for other in ["shop", "shop-pr", "shop-prod", "shop-pr-7/x", "blog-2"] {
         assert!(!grant.covers_app(other), "{other}");
+    }
+}
+
+#[test]
+fn a_token_adds_only_granted_domains_or_those_that_no_app_has() {
+    let mut machine = cluster(&["east"]);
+    let text = "name = 'docs'\ndomain = ['docs.test', '*.docs.test']\n[web]\ncommand = 'true'";
+    let (app, manifest) = ("docs".to_owned(), Box::new(rung_bundle::parse_manifest(text).unwrap()));
+    machine.done(Command::PutRelease { app, release: 1, digest: HASH, size: 1, manifest });
+    let named = grant(OperatorRole::Deployer, &["desk"], &["*.desk.test"]);
+    let any = Grant { any_domain: true, ..named.clone() };
+    for (domain, expected) in [
+        ("a.desk.test", [true, true]),
+        ("customer.test", [false, true]),
+        ("a.docs.test", [false, false]),
+    ] {
+        assert_eq!(
+            [&named, &any].map(|it| may_add_domain(it, domain, &machine.state)),
+            expected,
+            "{domain}"
+        );
     }
 }

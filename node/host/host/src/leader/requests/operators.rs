@@ -3,9 +3,10 @@
 
 use rung_admin::access::{self, Right};
 use rung_api::{Change, ChangeRequest, Operator, OperatorRole, Purge};
-use rung_control_plane::queries::operators::forbidden_domain;
+use rung_control_plane::queries::operators::{forbidden_domain, may_add_domain};
 use rung_control_plane::queries::sandbox;
 use rung_control_plane::state::ACCESS_NOTE;
+use rung_control_plane::state::customer_domains::normalized;
 use rung_control_plane::{Command, State};
 use rung_proto::{Code, Digest, Failure};
 
@@ -33,6 +34,18 @@ impl LeaderRequests {
             let why = format!("a deployer can remove only previews, and {app} has no expiry");
             return Right::Admin.check(operator).map_err(|failure| failure.because(why));
         }
+        if let Change::SetDomains { domains, on: true, .. } = &request.change
+            && operator.grant.role != OperatorRole::Admin
+            && let Some(domain) =
+                domains.iter().find(|it| !may_add_domain(&operator.grant, &normalized(it), state))
+        {
+            return Err(Failure::new(
+                Code::Forbidden,
+                format!("{} may not add the domain {domain:?}", operator.name),
+            )
+            .because("the token does not cover it, or an app has it by a wildcard")
+            .next("have an admin add it, or issue a token with --domain or --any-domain"));
+        }
         if right != Right::AnyApp || operator.grant.role == OperatorRole::Admin {
             return Ok(());
         }
@@ -52,7 +65,7 @@ impl LeaderRequests {
             Change::Purge { purge: Purge::Url { host, .. } } => {
                 let mut own =
                     state.apps.values().filter(|app| operator.grant.covers_app(&app.name));
-                match own.any(|app| app.site_hosts().contains(host)) {
+                match own.any(|app| app.domains.contains(host) || app.site_hosts().contains(host)) {
                     true => Ok(()),
                     false => Right::Admin.check(operator),
                 }

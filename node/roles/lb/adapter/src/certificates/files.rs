@@ -64,7 +64,7 @@ pub fn load(directory: &Path) -> (Vec<Pair>, Vec<FileError>) {
 }
 
 /// The key is in `NAME.key`, or else in `NAME.crt` itself.
-fn load_pair(path: PathBuf) -> Result<Pair, FileError> {
+pub fn load_pair(path: PathBuf) -> Result<Pair, FileError> {
     let key = Some(path.with_extension("key")).filter(|key| key.exists());
     let mut material = Material::default();
     for path in [path.clone()].into_iter().chain(key) {

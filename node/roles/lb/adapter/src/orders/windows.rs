@@ -25,7 +25,8 @@ pub struct RenewalWindows {
 impl RenewalWindows {
     /// The versions and chains of the certificates to query now.
     pub fn due<'a>(&mut self, state: &'a State) -> Vec<(u64, &'a str)> {
-        let automatic = state.certificates.values().filter(|record| !record.given);
+        let automatic =
+            state.certificates.values().filter(|it| !it.given && !it.has_sealed_chain());
         let chains: BTreeMap<u64, &str> = automatic
             .filter_map(|record| Some((record.version, record.issued.as_ref()?)))
             .filter(|(_, issued)| issued.until_ms > now_ms())
