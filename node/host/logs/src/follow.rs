@@ -5,9 +5,28 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 
 use rung_api::LogMatch;
+use serde::{Deserialize, Serialize};
 
-use crate::files::{CHUNK_BYTES, LogFiles, OpenFile, read_range};
+use crate::files::{CHUNK_BYTES, LogFiles, OpenFile, end_of_lines, read_range};
 use crate::filter::Filter;
+
+/// Enough to include the time of the first line.
+const HEAD_BYTES: u64 = 40;
+
+/// A position that can be stored. Inodes are reused, so it has the file's first bytes too.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Cursor {
+    head: Vec<u8>,
+    inode: u64,
+    offset: u64,
+}
+
+impl Cursor {
+    fn at(open: &OpenFile, offset: u64) -> io::Result<Self> {
+        let head = read_range(&open.file, 0, offset.min(HEAD_BYTES))?;
+        Ok(Self { head, inode: open.inode, offset })
+    }
+}
 
 /// A position in a log.
 pub struct Follower {
@@ -29,6 +48,52 @@ pub struct Followed {
 impl Follower {
     pub(crate) fn new(log: LogFiles, position: Option<(OpenFile, u64)>) -> Self {
         Self { log, position }
+    }
+
+    /// Continues at `cursor`, or else at the first file that may have lines from `since_ms` on.
+    /// Also returns whether unread files may have been deleted.
+    ///
+    /// # Errors
+    /// When a file cannot be read.
+    pub fn resume(
+        log: LogFiles,
+        cursor: Option<&Cursor>,
+        since_ms: u64,
+    ) -> io::Result<(Self, bool)> {
+        let mut position = None;
+        for open in log.open()? {
+            if let Some(cursor) =
+                cursor.filter(|it| Cursor::at(&open, it.offset).is_ok_and(|own| own == **it))
+            {
+                return Ok((Self::new(log, Some((open, cursor.offset))), false));
+            }
+            let modified_s = u64::try_from(open.file.metadata()?.mtime()).unwrap_or(0);
+            // File times are coarser than those of lines.
+            let is_old = cursor.is_none() && modified_s + 2 < since_ms / 1000;
+            let offset = if is_old { end_of_lines(&open.file)? } else { 0 };
+            position = Some((open, offset));
+            if is_old {
+                break;
+            }
+        }
+        let mut has_skipped = cursor.is_some();
+        if let Some((oldest, 0)) = &position
+            && oldest.position + 1 == log.paths.len()
+        {
+            let start =
+                read_range(&oldest.file, 0, oldest.file.metadata()?.len().min(CHUNK_BYTES as u64))?;
+            let first = start.split(|byte| *byte == b'\n').find_map(|line| log.time_of(line));
+            has_skipped |= first.is_some_and(|at_ms| at_ms > since_ms);
+        }
+        Ok((Self::new(log, position), has_skipped))
+    }
+
+    /// The position after the lines that were returned.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn cursor(&self) -> io::Result<Option<Cursor>> {
+        self.position.as_ref().map(|(open, offset)| Cursor::at(open, *offset)).transpose()
     }
 
     /// Reads up to one chunk of new lines.

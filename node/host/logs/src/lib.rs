@@ -18,7 +18,7 @@ mod tests;
 pub use access::mask_query;
 pub use files::{Format, LogFiles, OutputLine};
 pub use filter::{Filter, FilterError};
-pub use follow::{Followed, Follower};
+pub use follow::{Cursor, Followed, Follower};
 pub use newest::Newest;
 pub use routes::summarize;
 pub use search::{Coverage, search};
