@@ -21,6 +21,7 @@ mod domains;
 mod files;
 mod history;
 mod init;
+mod log_drains;
 mod logs;
 mod nodes;
 mod queues;
@@ -62,6 +63,7 @@ pub use self::domains::DomainCommand;
 pub use self::files::{CopyArguments, FilesCommand};
 pub use self::history::HistoryArguments;
 pub use self::init::InitArguments;
+pub use self::log_drains::LogDrainCommand;
 pub use self::logs::{EventsArguments, LogTime, LogsArguments, Since};
 pub use self::nodes::{NodeCommand, RoleCommand, TokenCommand};
 pub use self::queues::QueueCommand;
@@ -80,7 +82,7 @@ use crate::render::time::parse_duration;
 /// Groups the commands, which clap alone would list in one column.
 const GROUPS: [(&str, &str); 10] = [
     ("Getting started", "init deploy status logs env run db scale rollback doctor"),
-    ("Inspection", "dashboard top history events trace capacity alert explain audit"),
+    ("Inspection", "dashboard top history events trace capacity alert log-drain explain audit"),
     ("Apps", "releases restart cron app"),
     ("Databases", "promote shard"),
     ("Files, queues and caches", "files queue cache redis volume"),
@@ -335,6 +337,9 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<CacheCommand>,
     },
+    /// Send the logs of apps to an OpenTelemetry receiver
+    #[command(subcommand)]
+    LogDrain(LogDrainCommand),
     /// Manage DNS records
     #[command(subcommand)]
     Dns(DnsCommand),

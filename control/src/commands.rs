@@ -26,6 +26,7 @@ mod history;
 mod image;
 mod init;
 mod inspect;
+mod log_drains;
 mod login;
 mod logs;
 mod move_engine;
@@ -127,6 +128,8 @@ pub async fn run_with(
         Command::Cache { command } => cache::run(screen, &client()?, command).await,
         Command::Dns(command) => dns::run(screen, &client()?, command).await,
         Command::Shard(command) => shards::run(screen, &client()?, command).await,
+        Command::LogDrain(command) => log_drains::run(screen, &client()?, command).await,
+        Command::Domain(command) => certificates::domain(screen, &client()?, command).await,
         Command::Cert(command) => certificates::run(screen, &client()?, command).await,
         Command::Cdn(command) => cdn::run(screen, &client()?, command).await,
         Command::Promote { node, database, shard, consent, options } => {

@@ -283,8 +283,9 @@ async fn start(
     let roles = roles(&host, &storage, &backups, &telemetry).await?;
     let alerting = rung_alerts_adapter::Alerting::new(&host, &history);
     let restore = recovery.map(|recovery| recovery.spec(&backups));
+    let drains = rung_log_drains::LogDrains::new(&host, &roles);
     let subsystems: Vec<Arc<dyn Subsystem>> =
-        vec![Arc::new(backups), telemetry, Arc::new(history.clone()), alerting];
+        vec![Arc::new(backups), telemetry, Arc::new(history.clone()), alerting, drains];
     let node = Node::open(host, opening, roles, subsystems, role_log).await?;
     let history = history.spec(Arc::new(NodeBackend::new(node.clone())));
     let actors = restore.into_iter().chain([budget, heap, history, upgrades.spec()]).collect();

@@ -1,6 +1,6 @@
 """An OTLP/HTTP collector that decodes requests with OpenTelemetry's own protobuf definitions.
 
-Usage: otlp_collector.py ADDRESS FILE
+Usage: otlp_collector.py ADDRESS FILE [PORT]
 
 Prints its URL, then appends one JSON line to FILE for each request. It exits when its standard
 input closes. The first segment of a path selects a failure:
@@ -18,6 +18,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from google.protobuf.json_format import MessageToDict
+from opentelemetry.proto.collector.logs.v1 import logs_service_pb2 as logs
 from opentelemetry.proto.collector.metrics.v1 import metrics_service_pb2 as metrics
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2 as traces
 
@@ -37,7 +38,9 @@ def simplify(value):
 
 
 def decode(path, body):
-    """Returns the resource and the spans or metrics of a request."""
+    """Returns the resource and the spans or metrics of a request, or its log records."""
+    if path.endswith("/v1/logs"):
+        return {"logs": decode_logs(body)}
     is_traces = path.endswith("/v1/traces")
     kind = traces.ExportTraceServiceRequest if is_traces else metrics.ExportMetricsServiceRequest
     request = kind.FromString(body)
@@ -51,6 +54,18 @@ def decode(path, body):
         (group,) = request.resource_spans
         items = {"spans": [span_to_dict(span) for span in group.scope_spans[0].spans]}
     return simplify({"resource": MessageToDict(group.resource)["attributes"], **items})
+
+
+def decode_logs(body):
+    request = logs.ExportLogsServiceRequest.FromString(body)
+    size = request.ByteSize()
+    request.DiscardUnknownFields()
+    assert request.ByteSize() == size, "a field has a wrong number or type"
+    return [
+        simplify(MessageToDict(record) | {"resource": MessageToDict(group.resource)["attributes"]})
+        for group in request.resource_logs
+        for record in group.scope_logs[0].log_records
+    ]
 
 
 def span_to_dict(span):
@@ -91,7 +106,7 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
-server = ThreadingHTTPServer((sys.argv[1], 0), Handler)
+server = ThreadingHTTPServer((sys.argv[1], int(sys.argv[3]) if sys.argv[3:] else 0), Handler)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 print(f"http://{sys.argv[1]}:{server.server_port}", flush=True)
 sys.stdin.read()

@@ -17,6 +17,14 @@ impl Collector {
     /// # Panics
     /// When the collector does not start.
     pub fn start(directory: &Path) -> Option<Self> {
+        Self::start_at(directory, "127.0.0.1", 0)
+    }
+
+    /// The same at a given address. It appends to the requests of an earlier one.
+    ///
+    /// # Panics
+    /// When the collector does not start.
+    pub fn start_at(directory: &Path, address: &str, port: u16) -> Option<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let python = root.join("target/test-clients/python/bin/python");
         if !python.exists() {
@@ -25,7 +33,11 @@ impl Collector {
         }
         let output = directory.join("otlp.jsonl");
         let mut command = Command::new(python);
-        command.arg(root.join("tests/clients/otlp_collector.py")).arg("127.0.0.1").arg(&output);
+        command
+            .arg(root.join("tests/clients/otlp_collector.py"))
+            .arg(address)
+            .arg(&output)
+            .arg(port.to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut collector =
             Self { url: String::new(), output, process: command.spawn().expect("Python starts") };

@@ -337,6 +337,13 @@ pub enum Change {
     Alert {
         change: super::AlertChange,
     },
+    /// Adds a log drain, or removes it if there are no settings.
+    SetLogDrain {
+        name: String,
+        settings: Option<super::LogDrainSettings>,
+        #[serde(default)]
+        replace: bool,
+    },
     /// Adds or removes an operator.
     Operator {
         change: super::OperatorChange,

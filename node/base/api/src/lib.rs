@@ -23,6 +23,7 @@ mod findings;
 mod geo;
 mod history;
 pub mod import;
+mod log_drains;
 mod logs;
 mod metrics;
 mod operators;
@@ -86,6 +87,7 @@ pub use files::{BucketAccess, BucketInfo};
 pub use findings::{Finding, Severity, app_of_database, store_owner};
 pub use geo::{Coordinates, CoordinatesError, DcLocation, GeoDatabase, GeoRouting};
 pub use history::{Gap, History, HistoryQuery, Incident, Marker, Series, Traffic};
+pub use log_drains::{DrainProblem, ListedLogDrain, LogDrain, LogDrainSettings};
 pub use logs::{GapReason, LogGap, LogMatch, LogRecord, LogSearch, LoggedRequest};
 pub use metrics::{AppMetric, MetricValue};
 pub use operators::{

@@ -404,6 +404,8 @@ pub struct NodeSoftState {
     /// The sessions here that others wait for, so that the status needs no request to this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blockers: Vec<SqlSession>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drain_problems: Vec<crate::DrainProblem>,
 }
 
 impl NodeSoftState {
@@ -460,6 +462,7 @@ impl NodeSoftState {
             round_trips: Default::default(),
             storage_faults: Vec::new(),
             blockers: Vec::new(),
+            drain_problems: Vec::new(),
         }
     }
 }

@@ -23,6 +23,7 @@ mod dns;
 pub(crate) mod domains;
 mod env;
 mod import;
+mod log_drains;
 pub(crate) mod name_servers;
 mod nodes;
 mod operations;
@@ -215,6 +216,10 @@ impl Attempt<'_> {
             Command::Geo(command) => self.geo(command),
             Command::Secondary(command) => self.secondary(command)?,
             Command::Alert(command) => self.alert(command)?,
+            Command::PutLogDrain { name, apps, no_requests, settings } => {
+                self.put_log_drain(name, apps, *no_requests, settings);
+            }
+            Command::RemoveLogDrain { name } => self.remove_log_drain(name),
             Command::LimitCaches { node, bytes } => {
                 let mut limits = self.machine.state.cache_limits.clone();
                 limits.set(*node, *bytes);

@@ -33,6 +33,7 @@ mod geo;
 mod grow;
 mod guard;
 mod import;
+mod log_drains;
 mod maintenance;
 mod nodes;
 mod operators;
@@ -243,6 +244,10 @@ pub fn plan(
         Change::Shards { database, change } => shards::change(database, change, state, view),
         Change::Certificates { change } => certificates::change(change, prepared, state),
         Change::Alert { change } => alerts::change(change, prepared, state, view),
+        Change::SetLogDrain { name, settings: Some(settings), replace } => {
+            log_drains::add(name, settings, *replace, prepared, state)
+        }
+        Change::SetLogDrain { name, settings: None, .. } => log_drains::remove(name, state),
         Change::Operator { change } => operators::change(change, state, view),
         Change::Backup { change } => backups::change(change, prepared, state),
     }?;

@@ -255,6 +255,9 @@ pub struct State {
     pub backup: Option<BackupRecord>,
     #[serde(default, skip_serializing_if = "AlertSettings::is_default")]
     pub alerting: AlertSettings,
+    /// By name. Their settings are in [`secrets::Secrets`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub log_drains: BTreeMap<String, rung_api::LogDrain>,
     /// Firing and recently resolved alerts, by ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub alerts: BTreeMap<String, Alert>,
@@ -310,6 +313,7 @@ impl Default for State {
             proofs: BTreeMap::new(),
             backup: None,
             alerting: AlertSettings::default(),
+            log_drains: BTreeMap::new(),
             alerts: BTreeMap::new(),
             operators: BTreeMap::new(),
             operations: BTreeMap::new(),
@@ -354,6 +358,7 @@ pub enum Update {
     Proof(String, Option<Box<ProofRecord>>),
     Backup(Option<Box<BackupRecord>>),
     Alerting(Box<AlertSettings>),
+    LogDrain(String, Option<Box<rung_api::LogDrain>>),
     Alert(String, Option<Box<Alert>>),
     Operator(String, Option<Box<Operator>>),
     Operation(OperationId, Option<Box<OperationRecord>>),
@@ -443,6 +448,7 @@ impl State {
             Update::Proof(token, record) => put_or_delete(&mut self.proofs, token, record),
             Update::Backup(record) => self.backup = record.map(|record| *record),
             Update::Alerting(settings) => self.alerting = *settings,
+            Update::LogDrain(name, drain) => put_or_delete(&mut self.log_drains, name, drain),
             Update::Alert(id, alert) => put_or_delete(&mut self.alerts, id, alert),
             Update::Operator(name, record) => put_or_delete(&mut self.operators, name, record),
             Update::Operation(id, record) => put_or_delete(&mut self.operations, id, record),

@@ -137,6 +137,7 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::ConfirmNameServers
         | Change::Certificates { .. }
         | Change::Alert { .. }
+        | Change::SetLogDrain { .. }
         | Change::Operator { .. }
         | Change::Backup {
             change: BackupChange::Retain { .. } | BackupChange::Stop | BackupChange::Resume { .. },

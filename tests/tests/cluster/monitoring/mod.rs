@@ -7,5 +7,6 @@ mod dashboard;
 mod diagnosis;
 mod history;
 mod inspection;
+mod log_drains;
 mod telemetry;
 mod traces;

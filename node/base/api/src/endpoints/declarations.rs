@@ -145,6 +145,12 @@ declare! {
             post("roles/control/alerts/test/{receiver}", Admin);
     }
 
+    /// Log drains
+    LogDrainApi {
+        /// The log drains, with the problems that nodes report.
+        ListLogDrains: () => Vec<ListedLogDrain> = get("roles/control/log-drains", InspectAll);
+    }
+
     /// Off-site backups
     BackupApi {
         /// The target, and the progress of each app.

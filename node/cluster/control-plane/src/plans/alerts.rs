@@ -131,7 +131,7 @@ fn add_receiver(
     Ok((summary, result, AlertCommand::PutReceiver { name, kind, endpoint: sealed }))
 }
 
-fn check_url(url: &str) -> Result<(), Failure> {
+pub(super) fn check_url(url: &str) -> Result<(), Failure> {
     let is_valid = |uri: http::Uri| {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().unwrap_or_default();
@@ -141,7 +141,7 @@ fn check_url(url: &str) -> Result<(), Failure> {
     if url.len() <= MAX_URL_BYTES && url.parse::<http::Uri>().is_ok_and(is_valid) {
         return Ok(());
     }
-    Err(usage("the webhook's URL is invalid").because(format!(
+    Err(usage("the URL is invalid").because(format!(
         "expected https://HOST/PATH or http://HOST/PATH, of at most {MAX_URL_BYTES} bytes"
     )))
 }

@@ -57,6 +57,8 @@ generators! { any;
     1 SetRedisUrl { app: any.app(), bare: any.flag() }
     1 SetMaintenance { app: any.app(), on: any.flag() }
     1 SetBlocked { app: any.app(), networks: parse(json!(["192.0.2.0/24"])), on: any.flag() }
+    1 SetLogDrain { name: "vendor".to_owned(), settings: None, replace: false }
+    1 SetDomains { app: any.app(), domains: vec!["customer.test".to_owned()], on: any.flag() }
     1 ScaleWeb { app: Some(any.app()), count: any.count() }
     1 ScaleProcesses {
         app: Some(any.app()), process: None, min: 1, max: any.count(), target_wait_ms: None

@@ -167,6 +167,16 @@ pub enum Command {
     Scheduler(SchedulerCommand),
     Secondary(SecondaryCommand),
     Alert(AlertCommand),
+    /// Adds a log drain, or replaces its settings.
+    PutLogDrain {
+        name: String,
+        apps: std::collections::BTreeSet<String>,
+        no_requests: bool,
+        settings: Sealed,
+    },
+    RemoveLogDrain {
+        name: String,
+    },
     /// What caches may take on a node, or on every node that has no limit of its own.
     LimitCaches {
         node: Option<NodeId>,

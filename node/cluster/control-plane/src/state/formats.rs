@@ -23,6 +23,9 @@ pub const WITHDRAWAL_FORMAT: u32 = 22;
 /// The format from which PostgreSQL servers restart on request, and a broken primary hands over.
 pub const DB_RESTART_FORMAT: u32 = 22;
 
+/// The format that knows log drains.
+const LOG_DRAIN_FORMAT: u32 = 22;
+
 /// What cannot be done yet, with who is waited for.
 pub fn not_yet(what: &str, waited_for: &[String]) -> Failure {
     let failure =
@@ -96,6 +99,12 @@ impl Command {
             Command::Database {
                 change: DatabaseCommand::SetLogin { login: Some(it), .. }, ..
             } if !it.limits.is_empty() => SharedStores::FORMAT,
+            Command::SetDomains { .. } => super::customer_domains::FORMAT,
+            Command::Backup(BackupCommand::PutApp(app)) if !app.domains.is_empty() => {
+                super::customer_domains::FORMAT
+            }
+            Command::PutOperator(it) if it.grant.any_domain => super::customer_domains::FORMAT,
+            Command::PutLogDrain { .. } => LOG_DRAIN_FORMAT,
             Command::SetBareUrl { .. } => super::redis_urls::FORMAT,
             Command::Volume { change: super::VolumeCommand::Inherit { .. }, .. } => {
                 Volume::INHERIT_FORMAT

@@ -73,9 +73,12 @@ pub struct Secrets {
     /// The URLs and passwords of alert receivers, by receiver.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub alert_endpoints: BTreeMap<String, Sealed>,
-    /// The keys of the certificates that balancers show, by domain.
+    /// The settings of log drains, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub certificate_keys: BTreeMap<String, Sealed>,
+    pub log_drains: BTreeMap<String, Sealed>,
+    /// The keys of the certificates that balancers show, by domain.
+    #[serde(default, skip_serializing_if = "CopyOnWrite::is_default")]
+    pub certificate_keys: CopyOnWrite<BTreeMap<String, Sealed>>,
     /// The cluster's account with the authority that gives them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_account: Option<Sealed>,
@@ -131,6 +134,11 @@ pub fn env_purpose(app: &str) -> String {
 /// The purpose for which the secret of a TSIG key is sealed.
 pub fn tsig_purpose(name: &str) -> String {
     format!("tsig/{name}")
+}
+
+/// The purpose for which the settings of a log drain are sealed.
+pub fn log_drain_purpose(name: &str) -> String {
+    format!("log-drain/{name}")
 }
 
 /// The purpose for which the endpoint of an alert receiver is sealed.

@@ -67,6 +67,7 @@ impl Update {
                 | Update::Backup(_)
                 | Update::Alerting(_)
                 | Update::Alert(..)
+                | Update::LogDrain(..)
                 | Update::Operation(..)
                 | Update::Decision(_)
                 | Update::Event(_)

@@ -289,6 +289,10 @@ pub enum LeaderRequest {
     TsigSecrets,
     /// The endpoints of all alert receivers.
     AlertEndpoints,
+    /// The settings of a log drain.
+    LogDrain {
+        name: String,
+    },
     /// Commits the outcome of a delivery, or an alert that was raised without a quorum.
     RecordAlert(AlertCommand),
     /// Adds an entry to `ctl events`.
@@ -382,6 +386,7 @@ impl LeaderRequest {
             | LeaderRequest::Scaling
             | LeaderRequest::TsigSecrets
             | LeaderRequest::AlertEndpoints
+            | LeaderRequest::LogDrain { .. }
             | LeaderRequest::RecordAlert(_)
             | LeaderRequest::RecordEvent { .. }
             | LeaderRequest::BackupSecrets
@@ -419,6 +424,8 @@ pub enum LeaderAnswer {
     /// By key name, each with its version.
     TsigSecrets(BTreeMap<String, (u64, rung_api::TsigSecret)>),
     AlertEndpoints(AlertEndpoints),
+    /// With its version.
+    LogDrain(u64, rung_api::LogDrainSettings),
     /// In PEM, and the version of the certificate that it belongs to.
     CertificateKey {
         key: String,

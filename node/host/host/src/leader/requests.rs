@@ -5,6 +5,7 @@ mod apps;
 mod attachments;
 mod backups;
 mod dns;
+mod log_drains;
 mod operators;
 mod outside_stores;
 mod passwords;
@@ -159,6 +160,9 @@ impl LeaderRequests {
             LeaderRequest::AlertEndpoints => {
                 let endpoints = self.alert_endpoints().map_err(ProposeFailure::Refused)?;
                 Ok(LeaderAnswer::AlertEndpoints(endpoints))
+            }
+            LeaderRequest::LogDrain { name } => {
+                self.log_drain(&name).map_err(ProposeFailure::Refused)
             }
             LeaderRequest::RecordAlert(command) => self.record_alert(command).await,
             LeaderRequest::RecordEvent { kind, message, node, app } => {
@@ -319,6 +323,10 @@ impl LeaderRequests {
             Change::SetGeoDatabase { database: Some(database) } => self.prepare_geo(database).await,
             Change::Purge { purge } => self.retained_files.prepare(purge).await,
             Change::Secondary { change } => self.prepare_secondary(change),
+            Change::SetLogDrain { name, settings: Some(settings), .. } => Ok(Prepared {
+                secret: Some(self.seal_log_drain(name, settings)?),
+                ..Prepared::default()
+            }),
             Change::Alert { change: AlertChange::AddReceiver { name, endpoint, .. } } => {
                 let secret = Some(self.seal_alert_endpoint(name, endpoint)?);
                 Ok(Prepared { secret, ..Prepared::default() })

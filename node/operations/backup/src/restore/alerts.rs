@@ -1,4 +1,4 @@
-//! Restores the receivers and rules of alerts.
+//! Restores the receivers and rules of alerts, and log drains.
 
 use rung_control_plane::Command;
 use rung_control_plane::state::command::AlertCommand;
@@ -17,6 +17,11 @@ pub(super) fn commands(host: &Host, catalog: &Catalog) -> Result<Vec<Command>, F
         let endpoint = host.leader_requests.seal_alert_endpoint(name, endpoint)?;
         let put = AlertCommand::PutReceiver { name: name.clone(), kind, endpoint };
         commands.push(Command::Alert(put));
+    }
+    for (name, drain) in catalog.secrets.log_drains.clone() {
+        let settings = host.leader_requests.seal_log_drain(&name, &drain)?;
+        let (apps, no_requests) = (drain.apps, drain.no_requests);
+        commands.push(Command::PutLogDrain { name, apps, no_requests, settings });
     }
     Ok(commands)
 }

@@ -28,6 +28,7 @@ pub(super) fn apply(
         is_valid
     });
     secrets.passwords.clone_from(&newest.secrets.passwords);
+    secrets.log_drains.clone_from(&newest.secrets.log_drains);
     // Neither a secondary name server nor a receiver is restored without its secret.
     let (tsig, receivers) = (newest.secrets.tsig.clone(), newest.secrets.alert_receivers.clone());
     secrets.tsig = tsig.into_iter().filter(|it| secrets.tsig.contains_key(&it.0)).collect();

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rung_api::{AlertEndpoint, BackupSecrets, TsigSecret};
+use rung_api::{AlertEndpoint, BackupSecrets, LogDrainSettings, TsigSecret};
 use rung_control_plane::State;
 use rung_control_plane::plans::no_backups;
 use rung_control_plane::queries::passwords;
 use rung_control_plane::state::command::Environment;
 use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::{
-    ACME_PURPOSE, BACKUP_PURPOSE, alert_purpose, certificate_purpose, env_purpose, tsig_purpose,
+    ACME_PURPOSE, BACKUP_PURPOSE, alert_purpose, certificate_purpose, env_purpose,
+    log_drain_purpose, tsig_purpose,
 };
 use rung_proto::{Code, Failure, encoding};
 use serde::de::DeserializeOwned;
@@ -35,6 +36,9 @@ pub struct OpenedSecrets {
     /// By receiver.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub alert_receivers: BTreeMap<String, AlertEndpoint>,
+    /// By name. Since format 22.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub log_drains: BTreeMap<String, LogDrainSettings>,
     /// In PEM, by domain.
     pub certificate_keys: BTreeMap<String, String>,
     pub acme_account: Option<AcmeAccount>,
@@ -93,9 +97,15 @@ impl LeaderRequests {
             let endpoint = self.open_encoded(&alert_purpose(&name), &sealed)?;
             opened.alert_receivers.insert(name, endpoint);
         }
-        for (domain, sealed) in secrets.certificate_keys {
-            let key = self.open(&certificate_purpose(&domain), &sealed)?;
-            opened.certificate_keys.insert(domain, String::from_utf8_lossy(&key).into_owned());
+        for (name, sealed) in secrets.log_drains {
+            let settings = self.open_encoded(&log_drain_purpose(&name), &sealed)?;
+            opened.log_drains.insert(name, settings);
+        }
+        for (domain, sealed) in &secrets.certificate_keys {
+            let key = self.open(&certificate_purpose(domain), sealed)?;
+            opened
+                .certificate_keys
+                .insert(domain.clone(), String::from_utf8_lossy(&key).into_owned());
         }
         let account = secrets.acme_account.map(|sealed| self.open_encoded(ACME_PURPOSE, &sealed));
         opened.acme_account = account.transpose()?;
