@@ -22,7 +22,7 @@ pub enum LogDrainCommand {
         #[arg(long, value_name = "FILE")]
         header_file: Option<PathBuf>,
         /// Only this app; can be repeated [default: all apps]
-        #[arg(long = "app", value_name = "APP")]
+        #[arg(short = 'a', long = "app", value_name = "APP")]
         apps: Vec<String>,
         /// Omit the access log
         #[arg(long)]

@@ -11,11 +11,12 @@ use super::super::{Arguments, Command as Parsed, DbCommand, GROUPS};
 const WITHOUT_APP: &str = "alert add, alert rm, alert rule, alert silence, alert test, \
     alert unsilence, audit, backup keep, backup now, backup setup, backup stop, backup verify, \
     cache limit, can-lose, capacity, cdn cold, cdn top, cert, chaos, completions, context, \
-    dashboard, db top, dc, dns, doctor, failover, files cp, grow, login, move, node, op cancel, \
+    dashboard, db top, dc, dns, doctor, failover, files cp, grow, log-drain ls, log-drain rm, \
+    login, move, node, op cancel, \
     op show, op watch, operator ls, operator rm, rebalance, recover, redis cp, role, token, trace, \
     ui, upgrade";
 /// Commands that never use `./rung.toml`, besides those whose description says that they delete.
-const EXPLICIT: &str = "run, app block, app unblock, db archive, db import, db upgrade";
+const EXPLICIT: &str = "run, app block, app unblock, db archive, db import, db upgrade, domain add";
 const DELETES: [&str; 6] = ["delete", "remove", "drop", "purge", "restore", "recover"];
 
 /// Every command without subcommands, by its words. `db archive` has both arguments and one.
