@@ -52,7 +52,7 @@ HOST_LAYERS = {
 KEYSPACE = "node/storage/keyspace"
 # The same for the key space and the cache's server.
 KEYSPACE_LAYERS = {
-    f"{KEYSPACE}/resp": ["protocol", "rdb", "commands", "state", "session", "connection", "fuzzing"],
+    f"{KEYSPACE}/resp": ["protocol", "rdb", "commands", "state", "session", "read_ahead", "connection", "fuzzing"],
     "node/roles/cache": [
         *["directory", "peers", "mux", "socket", "app", "handover", "subscribers"],
         *["session", "connection", "memcached", "server"],

@@ -232,7 +232,7 @@ class Access(Case):
                 while True:
                     held.append(psycopg.connect(url, autocommit=True))
             self.assertEqual(len(held), limit)
-            self.assertRegex(self.rung.ctl("db", "top"), rf"\nbi +{limit}\n")
+            self.assertRegex(self.rung.ctl("db", "top"), rf"\nbi@crm +{limit}\n")
             self.rung.ctl("db", "login", "add", "crm", "bi", "--connections", "0")
         self.assertRaises(psycopg.errors.QueryCanceled, held[0].execute, "SELECT pg_sleep(30)")
 

@@ -77,7 +77,7 @@ pub(super) fn removal(
     state: &State,
 ) -> Result<Planned, Failure> {
     let is_attached = |user: &&String| {
-        let mut linked = state.apps.get(*user).into_iter().flat_map(|it| it.linked_stores());
+        let mut linked = state.apps.get(*user).into_iter().flat_map(|it| it.active_links());
         linked.any(|it| app_of_database(&it.owner) == app)
     };
     refuse(app, prepared.users.keys().filter(is_attached))?;

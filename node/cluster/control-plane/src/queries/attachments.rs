@@ -11,7 +11,7 @@ use crate::state::{AppRecord, DatabaseRecord, State, StoreKind};
 
 impl AppRecord {
     /// The linked stores of the releases that run, or are about to.
-    pub fn linked_stores(&self) -> impl Iterator<Item = LinkedStore<'_>> {
+    pub fn active_links(&self) -> impl Iterator<Item = LinkedStore<'_>> {
         let is_active = |number: &u32| self.runs(*number) || Some(*number) > self.current;
         let releases = self.releases.iter().filter(move |(number, _)| is_active(number));
         releases.flat_map(|(_, release)| release.manifest.linked_stores())
@@ -86,7 +86,7 @@ pub fn resolve(manifest: &mut Manifest, state: &State) -> Result<(), Failure> {
 /// Refuses a release that no longer lists an app which is attached to one of its stores.
 pub(crate) fn check_callers(manifest: &Manifest, state: &State) -> Result<(), Failure> {
     for app in state.apps.values().filter(|it| it.name != manifest.name) {
-        let mut own = app.linked_stores().filter(|it| app_of_database(&it.owner) == manifest.name);
+        let mut own = app.active_links().filter(|it| app_of_database(&it.owner) == manifest.name);
         if let Some(linked) = own.find(|it| !manifest.allows(&app.name, it)) {
             let (caller, store) = (&app.name, credential_name(linked.role, &linked.owner));
             return Err(Failure::new(

@@ -71,7 +71,7 @@ async fn run(backups: &Backups, recovery: &Arc<Recovery>) -> Result<(), Failure>
     // Apps with attachments follow the others, whose stores may take long to fill.
     let attaches = |name: &String| {
         let app = recovery.catalog.apps.get(name);
-        app.is_some_and(|app| app.linked_stores().any(|it| it.is_attached()))
+        app.is_some_and(|app| app.active_links().any(|it| it.is_attached()))
     };
     let (later, first): (Vec<_>, Vec<_>) = names.into_iter().partition(attaches);
     let [first, later] = [first, later].map(|names| {

@@ -114,6 +114,8 @@ pub struct Port {
 
 /// Who has a place.
 struct Taken {
+    /// `LOGIN@DATABASE`, for a further login.
+    login: Option<String>,
     user: Arc<str>,
     /// The process ID and the secret that the client has received.
     key: (i32, i32),
@@ -168,7 +170,8 @@ impl Port {
             }
         };
         let (user, key) = (user.into(), (process, secret));
-        places.insert(process, Taken { user, key, cancellation: cancellation.clone() });
+        places
+            .insert(process, Taken { user, login: None, key, cancellation: cancellation.clone() });
         drop(places);
         Some(Place { port: self.clone(), process, secret, cancellation })
     }
@@ -215,13 +218,12 @@ impl Port {
         self.places.lock().len()
     }
 
-    /// The same for each user.
+    /// The same for each user and further login.
     pub fn connections_by_user(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        self.places
-            .lock()
-            .values()
-            .for_each(|it| *counts.entry(it.user.to_string()).or_default() += 1);
+        self.places.lock().values().for_each(|it| {
+            *counts.entry(it.login.as_deref().unwrap_or(&it.user).to_owned()).or_default() += 1
+        });
         counts
     }
 
@@ -257,6 +259,12 @@ pub struct Place {
 }
 
 impl Place {
+    /// Counts the connection for a further login in [`Port::connections_by_user`].
+    pub(crate) fn assign_to(&self, login: &str) {
+        let assign = |taken: &mut Taken| taken.login = Some(format!("{login}@{}", taken.user));
+        self.port.places.lock().entry(self.process).and_modify(assign);
+    }
+
     /// Writes the client's cancel key, with the process ID of its server if it has its own.
     pub fn encode_key(&self, server: Option<i32>, out: &mut BytesMut) {
         let mut key = (self.process, self.secret);
@@ -317,7 +325,7 @@ mod tests {
             if room {
                 let (user, cancellation) = (user.into(), Cancellation::default());
                 let key = (0, 0);
-                taken.insert(taken.len() as i32, Taken { user, key, cancellation });
+                taken.insert(taken.len() as i32, Taken { user, login: None, key, cancellation });
             }
             room
         };

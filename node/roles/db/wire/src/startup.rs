@@ -253,6 +253,9 @@ async fn admit(
         let message = "sorry, too many clients already";
         return Ok(Err(SqlError::new(SqlState::TOO_MANY_CONNECTIONS, message)));
     };
+    if further.is_some() {
+        place.assign_to(&user.name);
+    }
     if !user.may_use(&wishes.database) {
         let what = format!("permission denied for database \"{}\"", wishes.database);
         return Ok(Err(SqlError::new(SqlState::INSUFFICIENT_PRIVILEGE, what)));

@@ -79,7 +79,7 @@ impl LeaderRequests {
         }
         let mut users = Users::new();
         for app in state.apps.values().filter(|it| !it.removing) {
-            let is_linked = app.linked_stores().any(|it| {
+            let is_linked = app.active_links().any(|it| {
                 let login = it.link.login.as_ref().map(|login| login_name(&it.owner, login, ""));
                 verifiers
                     .contains_key(&login.unwrap_or_else(|| credential_name(it.role, &it.owner)))
