@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the profile that the packages ship, and runs benchmarks. Most need root.
+# Builds the `dist` profile, and runs benchmarks. Most need root.
 #
 #   scripts/bench.sh                    the headline benchmarks; updates README.md and docs/benchmarks.md
 #   scripts/bench.sh NAME [OPTION...]   one benchmark; only prints its results

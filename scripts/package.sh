@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Builds a Debian package, an archive for other Linux systems, and their checksums.
 #
-#   scripts/package.sh [--out DIR] [--fast]
+#   scripts/package.sh [--out DIR] [--fast] [--optimize]
 #
 # The files go to target/package unless --out is given. --fast compresses less. RUNG_BIN names
 # a directory with rungd and ctl; without it, the script builds them with the `dist` profile.
+# --optimize adds profile-guided optimization, as in releases; see packaging/optimize.sh.
 # Without dpkg-dev, it builds only the archive.
 set -euo pipefail
 umask 022
@@ -101,12 +102,13 @@ build_deb() { # COMMON
         "$work/out/rung_${version}_$architecture.deb" >/dev/null
 }
 
-out=$target/package gzip_level=9 deb_compression=(-Zxz)
+out=$target/package optimize='' gzip_level=9 deb_compression=(-Zxz)
 while [ $# -gt 0 ]; do
     case $1 in
     --out) out=${2:?--out needs a directory}; shift ;;
     --fast) gzip_level=1 deb_compression=(-Zgzip -z1) ;;
-    -h | --help) sed -n '2,8s/^# \{0,1\}//p' "$0"; exit ;;
+    --optimize) optimize=1 ;;
+    -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0"; exit ;;
     *) die "unknown option $1; see --help" ;;
     esac
     shift
@@ -114,7 +116,11 @@ done
 for tool in strip python3; do
     command -v "$tool" >/dev/null || die "$tool is not installed; install binutils and python3"
 done
-[ -n "${RUNG_BIN:-}" ] || (cd "$root" && cargo build --locked --profile dist -p rung-node -p rung-control)
+if [ -n "$optimize" ]; then
+    bin=$("$sources/optimize.sh")
+elif [ -z "${RUNG_BIN:-}" ]; then
+    (cd "$root" && cargo build --locked --profile dist -p rung-node -p rung-control)
+fi
 
 version=$(package_version)
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || date +%s)}

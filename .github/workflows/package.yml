@@ -13,13 +13,14 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 300
     # The binaries need a C library at least as new as this image's.
     container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: scripts/package.sh
+      - run: apt-get update && apt-get install -y postgresql && rustup component add llvm-tools
+      - run: scripts/package.sh --optimize
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
