@@ -6,6 +6,7 @@
 One client inserts a row at the primary every few milliseconds. Each follower has the fault in turn,
 because the primary serves only one of them promptly. A slow follower runs for 5 ms of every 25. With
 "reading", a second client reads at that follower, which then holds a grant when the fault begins.
+That grant delays writes until it expires, so only the maximum includes the first 150 ms of a fault.
 """
 
 import argparse
@@ -25,7 +26,7 @@ from turns import take_turns
 
 # How long the follower is stopped, and how long it then runs.
 FAULTS = {"healthy": None, "stopped": (1.0, 0.0), "slow": (0.02, 0.005)}
-WARMUP_SECONDS, PAUSE_SECONDS = 0.3, 0.002
+WARMUP_SECONDS, ONSET_SECONDS, PAUSE_SECONDS = 0.3, 0.15, 0.002
 
 
 @contextlib.contextmanager
@@ -65,8 +66,8 @@ def interrupt(node: Node, stopped: float, running: float) -> None:
     time.sleep(running)
 
 
-def measure(rung: Cluster, fault: tuple[float, float] | None, *, is_reading: bool) -> list[float]:
-    times = []
+def measure(rung: Cluster, fault: tuple[float, float] | None, *, is_reading: bool) -> tuple[list[float], list[float]]:
+    onset, times = [], []
     for follower in rung.nodes[1:]:
         wait_for("the nodes", rung.is_settled)
         with connect(rung.nodes[0]) as primary, connect(follower) as reader, contextlib.ExitStack() as threads:
@@ -75,8 +76,9 @@ def measure(rung: Cluster, fault: tuple[float, float] | None, *, is_reading: boo
             write_for(primary, WARMUP_SECONDS)
             if fault:
                 threads.enter_context(repeating(partial(interrupt, follower, *fault)))
-            times += write_for(primary, 0.9)
-    return times
+            onset += write_for(primary, ONSET_SECONDS)
+            times += write_for(primary, 0.8)
+    return onset, times
 
 
 def main() -> None:
@@ -94,9 +96,9 @@ def main() -> None:
         for (name, fault), is_reading in itertools.product(FAULTS.items(), (False, True)):
             samples = take_turns(clusters, options.rounds, partial(measure, fault=fault, is_reading=is_reading))
             for build, rounds in zip(options.bin, samples):
-                times = [1000 * it for it in itertools.chain(*rounds)]
+                onset, times = ([1000 * it for it in itertools.chain(*part)] for part in zip(*rounds))
                 figures = f"median {statistics.median(times):.1f}, p99 {statistics.quantiles(times, n=100)[-1]:.1f}"
-                print(f"{name}{', reading' * is_reading}: {build}: {figures}, max {max(times):.1f} ms", flush=True)
+                print(f"{name}{', reading' * is_reading}: {build}: {figures}, max {max(onset + times):.1f} ms", flush=True)
 
 
 if __name__ == "__main__":
