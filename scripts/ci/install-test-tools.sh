@@ -123,7 +123,8 @@ node_clients=('pg@8' 'sequelize@6' 'typeorm@1' 'amqplib@2' 'ioredis@6' 'redis@6'
 python_clients+=('opentelemetry-proto==1.*')
 # S3 clients, and moto: an S3 server for backups. Its extra `server` would add all of AWS.
 python_clients+=('boto3==1.*' 'django-storages==1.14.*' 'moto[s3]==5.*' 'flask==3.*' 'flask-cors==6.*')
-node_clients+=('@aws-sdk/client-s3@3' '@aws-sdk/lib-storage@3' '@aws-sdk/s3-request-presigner@3')
+# They must have one version, which registries do not publish at the same moment.
+node_clients+=(@aws-sdk/{client-s3,lib-storage,s3-request-presigner}@3.1203.0)
 # It drives Chromium.
 node_clients+=('playwright-core@1.66')
 linters=('ruff==0.17.*' 'mypy==2.5.*')
