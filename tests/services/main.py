@@ -224,7 +224,7 @@ class Access(Case):
     def test_logins_have_limits_and_a_fork_brings_back_a_tenant(self):
         self.deploy("crm", '[db]\nengine = "postgres"')
         self.sql("crm", "CREATE TABLE tickets AS SELECT id, id % 10 AS tenant FROM generate_series(1, 50) id")
-        self.rung.ctl("db", "login", "add", "crm", "bi", "--read-only", "--connections", "3", "--timeout", "1s")
+        self.rung.ctl("db", "login", "add", "crm", "bi", "--read-only", "--connections", "3", "--statement-timeout", "1s")
         url, held = self.rung.ctl("db", "url", "crm", "--login", "bi").strip(), []
         self.addCleanup(lambda: [it.close() for it in held])
         for limit, refusal in (3, "too many connections for role"), (int(self.sql("crm", "SHOW max_connections")[0][0]) // 2, "reserved for apps"):

@@ -25,7 +25,7 @@ pub enum DbLoginCommand {
         connections: Option<u32>,
         /// The statement timeout of its sessions, such as 60s
         #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
-        timeout: Option<std::time::Duration>,
+        statement_timeout: Option<std::time::Duration>,
     },
     /// Replace the password of a login, and close its connections
     #[command(after_help = "Example:\n  ctl db login rotate shop reports")]

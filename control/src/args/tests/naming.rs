@@ -94,6 +94,16 @@ fn every_command_about_an_app_takes_the_option() {
 }
 
 #[test]
+fn no_command_has_an_option_twice() {
+    for (path, command) in commands() {
+        let mut seen = std::collections::BTreeSet::new();
+        for option in command.get_arguments().filter_map(clap::Arg::get_long) {
+            assert!(seen.insert(option), "{path} --{option}");
+        }
+    }
+}
+
+#[test]
 fn the_argument_the_option_and_the_manifest_mean_the_same() {
     let (elsewhere, mut inferred) = (Project::new("elsewhere"), 0);
     for (path, command) in commands() {

@@ -16,10 +16,10 @@ pub async fn login(
 ) -> Result<Exit, Trouble> {
     let (role, change) = match command {
         DbLoginCommand::Ls { database } => return list(screen, client, &database, true).await,
-        DbLoginCommand::Add { role, connections, timeout } => {
+        DbLoginCommand::Add { role, connections, statement_timeout } => {
             // PostgreSQL's setting has 31 bits.
-            let timeout_ms =
-                timeout.map(|it| i32::try_from(it.as_millis()).unwrap_or(i32::MAX).unsigned_abs());
+            let timeout_ms = statement_timeout
+                .map(|it| i32::try_from(it.as_millis()).unwrap_or(i32::MAX).unsigned_abs());
             addition(role, Some(LoginLimits { connections, timeout_ms }))
         }
         DbLoginCommand::Rotate(role) => (role, RoleChange::Rotate),
