@@ -57,7 +57,13 @@ node_manager() {
     yarn) settings=YARN_IGNORE_ENGINES=true ;;
     # Plug'n'Play would need Yarn's cache at run time.
     @yarnpkg/*) name=yarn settings=YARN_NODE_LINKER=node-modules ;;
-    pnpm) settings=pnpm_config_verify_deps_before_run=false ;;
+    pnpm)
+        settings=pnpm_config_verify_deps_before_run=false
+        # Also for the app's own scripts. Hard links would let them change the cached files.
+        for scope in npm pnpm; do
+            export "${scope}_config_store_dir=$RUNG_CACHE/pnpm" "${scope}_config_package_import_method=copy"
+        done
+        ;;
     esac
     prefix=${runtime:?}/$name
     tool=$prefix/node_modules/.bin/$name
@@ -90,8 +96,13 @@ npm_install() {
 
 # is_stale PATTERN: whether an install failed because package.json is ahead of the lock file.
 is_stale() {
-    grep -Eq "$1" "${work:?}/log" &&
-        warn "the lock file does not match package.json, so some versions are not locked; update and commit it"
+    grep -Eq "$1" "${work:?}/log" || return
+    # Each format of lock files repeats the ranges of package.json.
+    names=$(cat ./*lock* npm-shrinkwrap.json 2>/dev/null | node -e '
+        const lock = fs.readFileSync(0, "utf8").replace(/["\x27]|\s+specifier:/g, ""), own = require("./package.json");
+        const isLocked = ([name, range]) => [": ", "@"].some(it => lock.includes(name + it + range));
+        console.log(Object.entries({ ...own.dependencies, ...own.devDependencies }).filter(it => !isLocked(it)).map(it => it[0]).join(", "))') || names=
+    warn "the lock file does not match package.json, so the build resolves ${names:-the differing packages}; update and commit it"
 }
 
 with_npm() {
@@ -120,9 +131,8 @@ with_bun() (
     "$manager" install --backend copyfile
 )
 
-# Hard links into the cache would let a build script change the cached files.
 with_pnpm() {
-    set -- install --prod=false --store-dir "$RUNG_CACHE/pnpm" --package-import-method copy
+    set -- install --prod=false
     if [ -f pnpm-lock.yaml ]; then
         if CI=true "$manager" "$@" --frozen-lockfile; then return; fi
         is_stale 'ERR_PNPM_(OUTDATED_LOCKFILE|LOCKFILE_CONFIG_MISMATCH)'
