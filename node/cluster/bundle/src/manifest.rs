@@ -230,7 +230,11 @@ impl Manifest {
     /// Its nodes refuse unknown keys of a `rung.toml`, and drop them from a record.
     pub fn format(&self) -> u32 {
         let has_origins = self.bucket.as_ref().is_some_and(|it| !it.origins.is_empty());
-        let is_new = self.persist_files.is_some() || self.db_login_is_owner || has_origins;
+        let rules = self.files.as_ref().and_then(|it| it.rules.as_ref());
+        let is_new = rules.is_some_and(|it| !it.except.is_empty())
+            || self.persist_files.is_some()
+            || self.db_login_is_owner
+            || has_origins;
         if is_new || !self.stores.is_empty() { 22 } else { 1 }
     }
 }
@@ -311,6 +315,9 @@ impl From<ManifestError> for Failure {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawManifest {
+    /// `ctl deploy --environment` applies these.
+    #[serde(rename = "environment")]
+    _environments: Option<BTreeMap<String, BTreeMap<String, serde::de::IgnoredAny>>>,
     name: Spanned<String>,
     domain: Option<Spanned<routing::Texts>>,
     web: Option<Spanned<web::RawWeb>>,

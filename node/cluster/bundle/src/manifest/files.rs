@@ -37,6 +37,7 @@ pub(super) struct RawFiles {
     path: Option<Spanned<String>>,
     fallback: Option<Spanned<String>>,
     fallback_except: Option<Spanned<Vec<String>>>,
+    except: Option<Spanned<Vec<String>>>,
     immutable: Option<Spanned<rules::RawImmutable>>,
     headers: Option<rules::RawHeaders>,
     immutable_headers: Option<rules::RawHeaders>,
@@ -114,10 +115,7 @@ pub(super) fn files(
         if fallback.is_none() {
             return Err("`fallback_except` needs a `fallback`".to_owned());
         }
-        let prefixes: Option<Vec<String>> = paths.iter().map(|path| prefix(path)).collect();
-        prefixes.filter(|all| all.len() <= MAX_EXCLUDED).ok_or_else(|| {
-            format!("expected at most {MAX_EXCLUDED} paths, such as [\"/api\", \"/login\"]")
-        })
+        prefixes(paths)
     })?;
     let default_path = if has_processes { "/static" } else { "" };
     Ok(Files {
@@ -125,7 +123,14 @@ pub(super) fn files(
         path: path.unwrap_or_else(|| default_path.to_owned()),
         fallback,
         fallback_except: except.unwrap_or_default(),
-        rules: rules::rules(reader, raw)?.map(Box::new),
+        rules: rules::rules(reader, raw, has_processes)?.map(Box::new),
+    })
+}
+
+fn prefixes(paths: &[String]) -> Result<Vec<String>, String> {
+    let prefixes: Option<Vec<String>> = paths.iter().map(|path| prefix(path)).collect();
+    prefixes.filter(|all| all.len() <= MAX_EXCLUDED).ok_or_else(|| {
+        format!("expected at most {MAX_EXCLUDED} paths, such as [\"/api\", \"/login\"]")
     })
 }
 

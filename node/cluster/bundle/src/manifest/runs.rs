@@ -136,6 +136,9 @@ macro_rules! run_section {
 }
 
 run_section!(RawBuild {
+    /// `ctl deploy` applies it.
+    #[serde(rename = "root")]
+    _root: Option<String>,
     before: Option<Spanned<String>>,
     after: Option<Spanned<String>>,
     command: Option<Spanned<String>>,

@@ -18,6 +18,7 @@ pub struct Rules {
     pub(crate) headers: Headers,
     pub(crate) immutable_headers: Headers,
     pub(crate) omits_charset: bool,
+    pub(crate) except: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +40,7 @@ impl Rules {
             headers: Headers::new(rules.headers.clone()),
             immutable_headers: Headers::new(immutable_headers),
             omits_charset: rules.omits_charset,
+            except: rules.except.clone(),
         }
     }
 

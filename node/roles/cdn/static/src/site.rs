@@ -107,6 +107,11 @@ impl<R: Release> Site<R> {
         let query_start = target.iter().position(|byte| *byte == b'?');
         let (path, query) = target.split_at(query_start.unwrap_or(target.len()));
         let request = Request { path, query, head_only, fields };
+        let is_below =
+            |prefix: &String| decode(path).is_some_and(|it| below(it.as_bytes(), prefix).is_some());
+        if self.current.as_ref().is_some_and(|it| it.rules.except.iter().any(is_below)) {
+            return Lookup::Miss;
+        }
         if let Some((mount, rest)) = self.mounts().find_map(|it| Some((it, it.versioned(path)?))) {
             let found = self.find(mount, rest, Purpose::Versioned, &request);
             return found.unwrap_or_else(|| self.not_found(&request));

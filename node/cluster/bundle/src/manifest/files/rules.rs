@@ -25,6 +25,9 @@ pub struct FileRules {
     pub headers: BTreeMap<String, String>,
     pub immutable_headers: BTreeMap<String, String>,
     pub omits_charset: bool,
+    /// URL prefixes, without a final slash, that go to the app. Since format 22.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub except: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -40,6 +43,7 @@ pub(super) type RawHeaders = BTreeMap<String, Spanned<String>>;
 pub(super) fn rules(
     reader: Reader<'_>,
     raw: &RawFiles,
+    has_processes: bool,
 ) -> Result<Option<FileRules>, ManifestError> {
     let immutable = reader.optional(&raw.immutable, |immutable| match immutable {
         RawImmutable::All(all) => Ok(Vec::from_iter(all.then(|| "*".to_owned()))),
@@ -51,7 +55,11 @@ pub(super) fn rules(
         let message = "[static] immutable_headers needs `immutable`".to_owned();
         return Err(ManifestError { line: None, message });
     }
-    if immutable.is_none() && raw.headers.is_none() && raw.charset.is_none() {
+    let except = reader.optional(&raw.except, |paths| match has_processes {
+        true => super::prefixes(paths),
+        false => Err("`except` leaves paths to the app, so it needs a web process".to_owned()),
+    })?;
+    if immutable.is_none() && raw.headers.is_none() && raw.charset.is_none() && except.is_none() {
         return Ok(None);
     }
     Ok(Some(FileRules {
@@ -59,6 +67,7 @@ pub(super) fn rules(
         headers: headers(reader, raw.headers.as_ref())?,
         immutable_headers: headers(reader, raw.immutable_headers.as_ref())?,
         omits_charset: raw.charset == Some(false),
+        except: except.unwrap_or_default(),
     }))
 }
 
