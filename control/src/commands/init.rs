@@ -1,10 +1,12 @@
 //! `ctl init`: writes `rung.toml` and `.rungignore` from what a folder contains.
 
+mod app_json;
 mod asset_paths;
 mod assets;
 mod backlogs;
 mod config;
 mod constraints;
+mod conventions;
 mod declared;
 mod django;
 mod express;
@@ -25,6 +27,7 @@ mod storage;
 mod tests;
 mod variables;
 mod worker_flags;
+mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
@@ -92,8 +95,19 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
         return Ok(report);
     }
     let mut config = detected?;
-    if !config.is_runnable() {
-        let apps = nested_apps(&project);
+    let is_node = matches!(config.detected.first(), Some(&("Node.js" | "Bun")));
+    let services =
+        if is_node && !source.has(MANIFEST) { workspace::services(&project) } else { Vec::new() };
+    if services.len() > 1 {
+        return Err(Failure::new(Code::Usage, "this workspace has several services")
+            .because(services.join(", "))
+            .next(format!(
+                "run `ctl init {}` for each",
+                shell_word(&arguments.folder.join(services[0]).to_string_lossy())
+            )));
+    }
+    if !config.is_runnable() || !services.is_empty() {
+        let apps = if services.is_empty() { nested_apps(&project) } else { services };
         if let ([directory], false) = (apps.as_slice(), source.has(MANIFEST)) {
             let folder = arguments.folder.join(directory);
             let mut report = init(&InitArguments {
@@ -108,6 +122,9 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
             return Ok(report);
         }
         explain_missing_command(&apps, &mut config);
+    }
+    if !source.has(MANIFEST) {
+        workspace::configure(&folder, &mut config);
     }
     let manifest = config.manifest(&name);
     parse_manifest(&manifest).map_err(|error| {
@@ -126,11 +143,19 @@ fn init(arguments: &InitArguments) -> Result<Report, Failure> {
         let existing = source.text(MANIFEST).ok().flatten().and_then(|t| parse_manifest(&t).ok());
         let builds = existing.as_ref().is_some_and(|manifest| manifest.build.is_some());
         config.build = if builds { Build::Detected } else { Build::None };
+        config.root = source
+            .toml(MANIFEST)
+            .ok()
+            .flatten()
+            .and_then(|it| Some(it["build"]["root"].as_str()?.to_owned()))
+            .filter(|it| it.split('/').all(|it| it == ".."));
         config.ignore.retain(|pattern| pattern != "node_modules");
         config.notes.clear();
         report.name = existing.map_or(report.name, |manifest| manifest.name);
     }
-    if !report.create(&folder, ignore::FILE_NAME, &config.ignore_file(source, is_new_app))? {
+    let root = config.root.as_ref().map(|up| format!("{up}/")).unwrap_or_default();
+    let path = root + ignore::FILE_NAME;
+    if !report.create(&folder, &path, &config.ignore_file(source, is_new_app))? {
         config.note(format!(
             "Check that .rungignore excludes secrets and installed dependencies. The line\n\
              `{}` in it excludes what Git ignores.",
@@ -167,6 +192,9 @@ fn run_detectors(project: &Project, mut config: Config) -> Result<Config, PlanEr
     frameworks::go(source, &mut config)?;
     frameworks::rust(source, &mut config)?;
     node::detect(project, &mut config)?;
+    if !config.is_static_site() {
+        conventions::apply(project, &mut config);
+    }
     procfile::apply(source, &mut config)?;
     if !config.is_runnable() {
         sites::plain(project, &mut config);
@@ -175,6 +203,7 @@ fn run_detectors(project: &Project, mut config: Config) -> Result<Config, PlanEr
         if config.language.is_empty() && project.has("Procfile") {
             config.language = if project.code(PYTHON).is_empty() { JAVASCRIPT } else { PYTHON };
         }
+        app_json::apply(source, &mut config)?;
         storage::detect(project, &mut config);
         variables::apply(project, &mut config);
         backlogs::detect(project, &mut config);
@@ -305,7 +334,7 @@ fn default_name(folder: &Path) -> String {
 }
 
 /// `text` as one shell word, quoted only if necessary.
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     if text.chars().all(|c| c.is_alphanumeric() || "-_./:".contains(c)) {
         return text.to_owned();
     }

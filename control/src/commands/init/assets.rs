@@ -8,33 +8,13 @@ use std::path::Path;
 use super::config::{Config, Web};
 use super::project::{JAVASCRIPT, PYTHON, Pattern, Project, contains, find, is_plain, join};
 use super::static_files::StaticFiles;
-use super::{express, node, sites};
+use super::{conventions, express, node, sites};
 
 const MAX_DIR_BYTES: usize = 200;
 const CACHE_CONTROL: &str = "Cache-Control";
 const ALLOW_ORIGIN: &str = "Access-Control-Allow-Origin";
 const OWN_SERVER: &str = "the app's server may require a login for them, or add headers";
 const SETTINGS: &str = r"^(next|nuxt|svelte|astro|vite|react-router)\.config\.\w+$";
-
-/// The directory of hashed files in each tool's output.
-const HASHED: [(&str, &str); 8] = [
-    ("Astro", "_astro"),
-    ("Next.js", "_next/static"),
-    ("Nuxt", "_nuxt"),
-    ("React", "static"),
-    ("React Router", "assets"),
-    ("SvelteKit", "_app/immutable"),
-    ("Vite", "assets"),
-    ("VitePress", "assets"),
-];
-
-/// A framework's own server, the directory that it serves, and the hashed files in that.
-const SERVERS: [(&str, &str, &str, &str); 4] = [
-    ("Astro", "dist/server/entry", "dist/client", "_astro"),
-    ("Nuxt", r"\.output/server/index", ".output/public", "_nuxt"),
-    ("SvelteKit", r"node (\./)?build\b", "build/client", "_app/immutable"),
-    ("Node.js", r"(react-router|remix)-serve \S*build/server/", "build/client", "assets"),
-];
 
 pub fn configure(project: &Project, config: &mut Config) {
     let settings = project.texts(SETTINGS);
@@ -68,7 +48,7 @@ pub fn configure(project: &Project, config: &mut Config) {
 }
 
 fn hashed_directory(config: &Config) -> Option<&'static str> {
-    HASHED.iter().find(|it| config.detected.contains(&it.0)).map(|it| it.1)
+    conventions::detected(config).into_iter().find_map(|(_, it)| it.hashed.as_deref())
 }
 
 /// A build also copies its public directory to the output, and can be configured to omit hashes.
@@ -83,6 +63,8 @@ fn next(project: &Project, command: &str, settings: &str, mut files: StaticFiles
     if let Some(base) = find(r"\bbasePath: *`/([\w/-]+)`", settings).filter(|it| is_plain(it)) {
         files.path = format!("/{base}{}", files.path);
     }
+    // Next.js gives these files a fixed name, and headers of their own.
+    files.except.push(format!("{}/service-worker", files.path));
     let middleware = project.texts(r"^(src/)?(middleware|proxy)\.[jt]s$");
     let matcher = find(r"(?s)\bmatcher`?:(.*?)(?:\}\s*;?\s*$|\z)", &middleware).unwrap_or_default();
     let paths = Vec::from_iter(Pattern::new(r"`(/[^'\x22\n]*)`").all(matcher));
@@ -101,9 +83,10 @@ fn next(project: &Project, command: &str, settings: &str, mut files: StaticFiles
 
 /// These servers respond with a file before they call any of the app's code.
 fn stock_server(config: &Config, command: &str, settings: &str) -> Option<StaticFiles> {
-    let (name, _, root, dir) = SERVERS
-        .into_iter()
-        .find(|it| config.detected.contains(&it.0) && contains(it.1, command))?;
+    let (name, root, dir) = conventions::detected(config).into_iter().find_map(|(name, it)| {
+        let server = it.server.as_ref().filter(|it| contains(&it.command, command))?;
+        Some((name, &server.root, it.hashed.as_deref()?))
+    })?;
     let mut files = StaticFiles::assets(&join(root, dir), &format!("/{dir}")).all_immutable();
     files.omits_charset = name == "SvelteKit";
     if name == "Nuxt" {

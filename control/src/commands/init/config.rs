@@ -39,6 +39,12 @@ pub struct Config {
     /// Commands by worker name.
     pub workers: BTreeMap<String, String>,
     pub backlogs: BTreeMap<String, Backlog>,
+    /// By process, where `web` is the web process.
+    pub instances: BTreeMap<String, u64>,
+    /// Further sections of the manifest.
+    pub sections: Vec<String>,
+    /// The path to the top of the app's workspace.
+    pub root: Option<String>,
     pub postgres: bool,
     pub bucket: bool,
     pub redis: bool,
@@ -149,6 +155,17 @@ impl Config {
         self.env.insert(name.to_owned(), format!("{{ template = \"{template}\" }}"));
     }
 
+    pub fn require(&mut self, name: &str) {
+        self.env.insert(name.to_owned(), "{ required = true }".to_owned());
+        self.note(format!("The app requires {name}. Pass it with `ctl deploy --env-file`."));
+    }
+
+    /// The line for a process's count. Only one instance can use a volume.
+    fn instances_key(&self, process: &str) -> String {
+        let count = self.instances.get(process).filter(|_| self.volume.is_empty());
+        count.map(|count| format!("\ninstances = {count}")).unwrap_or_default()
+    }
+
     /// Has the first deploy generate a secret.
     pub fn generate(&mut self, name: &str, length: u32) {
         self.env.insert(name.to_owned(), format!("{{ random = {length} }}"));
@@ -165,6 +182,7 @@ impl Config {
             sections[0] += &format!("\n{}", HTTPS_REDIRECT.replace("\nhttps", "\nweb.https"));
         }
         let mut build = "# Installs dependencies and builds on a node.\n[build]".to_owned();
+        build += &key("root", self.root.as_ref());
         for (name, commands) in [("before", &self.before_build), ("after", &self.after_build)] {
             build += &key(name, Some(&commands.join("; ")).filter(|it| !it.is_empty()));
         }
@@ -196,17 +214,18 @@ impl Config {
             }
         });
         let sticky = if self.sticky.is_some() { "\nsticky = true" } else { "" };
-        sections.extend(web.map(|section| format!("{section}{sticky}\n{HTTPS_REDIRECT}")));
-        sections.extend(
-            self.workers
-                .iter()
-                .map(|(name, command)| worker(name, command, self.backlogs.get(name))),
-        );
+        sections.extend(web.map(|section| {
+            format!("{section}{sticky}{}\n{HTTPS_REDIRECT}", self.instances_key("web"))
+        }));
+        sections.extend(self.workers.iter().map(|(name, command)| {
+            worker(name, command, self.backlogs.get(name)) + &self.instances_key(name)
+        }));
         if self.postgres {
             sections.push(
                 "# Provides DATABASE_URL.\n[db]\nengine = \"postgres\"\nlocale = \"en-US\"".into(),
             );
         }
+        sections.extend(self.sections.clone());
         if self.redis {
             sections.push("# Provides REDIS_URL.\n[redis]".into());
         }

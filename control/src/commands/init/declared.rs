@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use super::config::Config;
 use super::project::{Project, join};
-use super::sessions::PHP_SESSIONS;
+use super::sessions::SESSIONS_DIR;
 use super::{MANIFEST, Report};
 use crate::args::InitArguments;
 use crate::commands::deploy::{compose, project};
@@ -200,7 +200,7 @@ impl Repository<'_> {
         );
         text.extend(config.redis.then_some("\n[redis]\n"));
         let mut dirs = BTreeSet::from_iter(stage.volumes.clone());
-        for dir in config.volume.iter().chain(&config.uploads).filter(|it| *it != PHP_SESSIONS) {
+        for dir in config.volume.iter().chain(&config.uploads).filter(|it| *it != SESSIONS_DIR) {
             match stage.source_directory.as_ref().unwrap_or(&stage.workdir).as_str() {
                 "" => report.notes.push(format!("Add the image's path of {dir} to [volume] dirs.")),
                 source => drop(dirs.insert(Path::new(source).join(dir).display().to_string())),

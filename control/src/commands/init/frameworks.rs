@@ -34,12 +34,8 @@ pub fn ruby(project: &Project, config: &mut Config) -> Result<(), PlanError> {
 fn rails(project: &Project, gemfile: &str, config: &mut Config) {
     config.detected.push("Rails");
     config.serve("bundle exec rails server --binding $HOST --port $PORT --pid $TMPDIR/server.pid");
-    config.set("RAILS_ENV", "production");
-    config.set("RAILS_LOG_TO_STDOUT", "1");
-    config.set("RAILS_SERVE_STATIC_FILES", "1");
     config.ignore.extend(["/config/master.key", "/config/credentials/*.key"].map(String::from));
     config.build_outputs.extend(["/public/assets".into(), "/tmp/cache".into()]);
-    config.generate("SECRET_KEY_BASE", 128);
     if !project.paths(r"^config/credentials.*\.enc$").is_empty() {
         config.note(
             "If the app reads its credentials, pass RAILS_MASTER_KEY with `ctl deploy --env-file`.",
@@ -47,9 +43,6 @@ fn rails(project: &Project, gemfile: &str, config: &mut Config) {
     }
     if project.has("app/assets") {
         config.static_files = Some(StaticFiles::assets("public/assets", "/assets"));
-    }
-    if config.uses("sidekiq") {
-        config.workers.insert("sidekiq".into(), "bundle exec sidekiq".into());
     }
     if gemfile.contains("Gemfile.local") && !contains("^gem `puma", gemfile) {
         // Bundler accepts a gem of the test group a second time only with the same version.
@@ -74,7 +67,6 @@ fn rails(project: &Project, gemfile: &str, config: &mut Config) {
 
 fn rails_database(project: &Project, config: &mut Config) {
     const FILE: &str = "config/database.yml";
-    config.release = Some("bundle exec rails db:migrate".into());
     if !config.postgres && config.uses("sqlite3") {
         config.set("DATABASE_URL", "sqlite3:storage/production.sqlite3");
         config.volume.insert("storage".into());
@@ -157,18 +149,12 @@ pub fn php(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     }
     if source.has("artisan") {
         config.detected.push("Laravel");
+        config.redis |= requires("laravel/horizon");
         config.postgres = true;
-        config.release = Some("php artisan migrate --force".into());
-        config.set("APP_ENV", "production");
-        config.set("APP_URL", &format!("https://{}", config.domain));
-        config.set("LOG_CHANNEL", "stderr");
-        config.set("DB_CONNECTION", "pgsql");
         config.variables.extend(
             ["HOST", "PORT", "DATABASE", "USERNAME", "PASSWORD"].map(|it| format!("DB_{it}")),
         );
         config.build_outputs.push("/bootstrap/cache/*.php".into());
-        config.set("APP_DEBUG", "false");
-        config.generate("APP_KEY", 32);
         config.has_framework_storage = true;
         config.uploads.insert("storage/app".into());
         if project.has("storage/app/public") {
@@ -177,15 +163,8 @@ pub fn php(project: &Project, config: &mut Config) -> Result<(), PlanError> {
     } else if requires("symfony/framework-bundle") {
         config.detected.push("Symfony");
         config.commits_env_file = true;
-        config.set("APP_ENV", "prod");
         config.ignore.push("/var".into());
-        if requires("doctrine/doctrine-migrations-bundle") {
-            config.postgres = true;
-            let migrate = "doctrine:migrations:migrate --no-interaction --allow-no-migration";
-            config.release = Some(format!("php bin/console {migrate}"));
-        }
-        config.generate("APP_SECRET", 32);
-        config.note("Symfony needs .env, so it is uploaded. Keep secrets in another file.");
+        config.postgres |= requires("doctrine/doctrine-migrations-bundle");
     } else {
         config.detected.push("PHP");
     }

@@ -14,10 +14,6 @@ pub const DEVELOPMENT_SERVER: &str = concat!(
     r"|(react-scripts|react-app-rewired|craco|docusaurus) start|(next|nuxt|nuxi|astro) dev",
     r"|(ng|webpack|vue-cli-service|npx) serve|--serve)($|[ `])|(^|&& )serve\b",
 );
-/// Next.js derives the IDs of server actions from this key, and by default each build has another.
-const NEXT_KEY: &str = "NEXT_SERVER_ACTIONS_ENCRYPTION_KEY";
-/// 32 bytes in Base64.
-const NEXT_KEY_CHARS: u32 = 43;
 const MAX_DEPENDENCIES: usize = 200;
 const SERVERS: &str = "express fastify koa hono @hapi/hapi @nestjs/core restify socket.io ws \
     @remix-run/serve @react-router/serve @adonisjs/core sails elysia";
@@ -202,11 +198,6 @@ fn framework(project: &Project, package: &Value, build: &str, config: &mut Confi
         }
         let own = package["scripts"]["start"].as_str().filter(|it| !contains(r"\bnext\b|\n", it));
         config.serve(own.unwrap_or("next start --hostname $HOST --port $PORT"));
-        config.generate(NEXT_KEY, NEXT_KEY_CHARS);
-        config.build_secrets.push(NEXT_KEY);
-        config.note(
-            "Each instance of Next.js caches its own pages, so revalidation reaches only one.",
-        );
         let assets = join(directory.unwrap_or(".next"), "static");
         config.static_files = Some(StaticFiles::assets(&assets, "/_next/static"));
     } else if let Some(version) = major(package, "nuxt") {
@@ -232,11 +223,8 @@ fn framework(project: &Project, package: &Value, build: &str, config: &mut Confi
             config.set("GCP_BUILDPACKS", "1");
             config.note("GCP_BUILDPACKS in [env] makes adapter-auto select adapter-node.");
         } else if !settings.contains("adapter-node") {
-            config.note(
-                "Select @sveltejs/adapter-node in svelte.config.js; no other builds a server.",
-            );
+            config.note("Select the adapter @sveltejs/adapter-node; no other builds a server.");
         }
-        config.set("PROTOCOL_HEADER", "x-forwarded-proto");
         config.serve(format!("node {directory}"));
     } else if uses("astro") && contains("@astrojs/node|output: *`server`", &settings) {
         config.detected.push("Astro");

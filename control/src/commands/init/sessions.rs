@@ -10,7 +10,7 @@ const PACKAGES: &str = "socket.io engine.io sockjs @nestjs/platform-socket.io @f
 /// Without a `store`, these keep sessions in memory.
 const SESSIONS: [&str; 2] = ["express-session", "@fastify/session"];
 /// Its dot keeps it from being served. An image's own server does not use it.
-pub const PHP_SESSIONS: &str = ".sessions";
+pub const SESSIONS_DIR: &str = ".sessions";
 
 pub fn detect(project: &Project, config: &mut Config) {
     let Some(web) = &config.web else { return };
@@ -27,8 +27,8 @@ pub fn detect(project: &Project, config: &mut Config) {
         PACKAGES.split(' ').chain(in_memory).find(uses).or(has_php_files.then_some("PHP"));
     if has_php_files && matches!(web, Web::DocumentRoot(_)) {
         let dirs = if config.volume.is_empty() { &mut config.uploads } else { &mut config.volume };
-        dirs.insert(PHP_SESSIONS.into());
-        config.set("PHP_SESSION_DIR", PHP_SESSIONS);
+        dirs.insert(SESSIONS_DIR.into());
+        config.set("PHP_SESSION_DIR", SESSIONS_DIR);
     } else if let Some(name) = config.sticky {
         config.note(format!(
             "{name} keeps sessions in one instance, so [web] sticky binds each browser to one with a cookie.\n\

@@ -15,6 +15,8 @@ pub struct StaticFiles {
     pub is_site: bool,
     /// Patterns of the files whose names change with their content.
     pub immutable: Vec<String>,
+    /// The paths that the app serves itself.
+    pub except: Vec<String>,
     pub headers: BTreeMap<&'static str, String>,
     pub immutable_headers: BTreeMap<&'static str, String>,
     pub omits_charset: bool,
@@ -66,6 +68,7 @@ impl StaticFiles {
             ("dir", Some(Value::from(self.dir.as_str()))),
             ("path", Some(Value::from(self.path.as_str()))),
             ("fallback", self.fallback.as_deref().map(Value::from)),
+            ("except", (!self.except.is_empty()).then(|| Value::from(self.except.clone()))),
             ("immutable", immutable),
             ("charset", self.omits_charset.then(|| Value::from(false))),
             ("headers", table(&self.headers)),

@@ -9,6 +9,17 @@ pub fn detect(project: &Project, config: &mut Config) {
     config.bucket |=
         config.uses("storages aws-sdk-s3 league/flysystem-aws-s3-v3 @aws-sdk/client-s3");
     config.redis |= config.uses("redis ioredis bull bullmq rq sidekiq resque predis/predis");
+    // An SDK may also call other services, which the endpoint of a bucket would redirect.
+    if !config.bucket
+        && project.mentions(
+            config.language,
+            r"(client|resource)\(`s3`|\bS3Client\b|\bAWS\.S3\(|\bMinio[.(]",
+        )
+    {
+        config.note(
+            "The app has an S3 client. Add a [files] section to give it a bucket of this cluster.",
+        );
+    }
     if !config.has_framework_storage {
         sqlite(project, config);
         uploads(project, config);
