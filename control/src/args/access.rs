@@ -52,6 +52,9 @@ pub struct AddOperatorArguments {
     /// Let a deployer run `ctl domain add` with any name that no app has
     #[arg(long)]
     pub any_domain: bool,
+    /// Another app or pattern whose logs a deployer may read, with secrets masked; can be repeated
+    #[arg(long, value_name = "APP")]
+    pub logs: Vec<String>,
     /// Let a deployer run code only in releases with `sandbox = true`
     #[arg(long)]
     pub require_sandbox: bool,

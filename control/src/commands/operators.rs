@@ -52,6 +52,7 @@ async fn add(
         apps,
         domains,
         any_domain,
+        logs,
         require_sandbox,
         ttl,
         no_expiry,
@@ -63,6 +64,7 @@ async fn add(
         apps: apps.into_iter().collect(),
         domains: domains.collect(),
         any_domain,
+        logs: logs.into_iter().collect(),
         require_sandbox,
     };
     let undeployed = undeployed_apps(client, &grant).await?;

@@ -60,6 +60,12 @@ pub struct DatabaseShard {
     #[serde(default)]
     pub position: u64,
     pub replicas: Vec<DatabaseReplica>,
+    /// The wanted number of replicas with the primary, up to the number of nodes.
+    #[serde(default)]
+    pub want: usize,
+    /// The nodes that should have one, even if they are down.
+    #[serde(default)]
+    pub placed: Vec<String>,
     /// The node that keeps only the log, so that a majority is left when one of
     /// two copies is lost.
     #[serde(default)]
@@ -120,6 +126,21 @@ pub struct DatabaseTop {
     /// The number of open connections of each user.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub clients: std::collections::BTreeMap<String, usize>,
+}
+
+impl DatabaseTop {
+    /// The part that concerns only some databases. The totals of nodes cover all of them.
+    pub fn only(mut self, is_visible: impl Fn(&str) -> bool) -> Self {
+        self.slow.retain(|it| is_visible(&it.database));
+        self.hot.retain(|it| is_visible(&it.database));
+        self.postgres.retain(|it| is_visible(&it.database));
+        self.replica_reads.retain(|it| is_visible(&it.database));
+        self.sessions.retain(|it| is_visible(&it.database));
+        self.past_blockers.retain(|it| is_visible(&it.database));
+        self.unsupported.retain(|it| is_visible(&it.database));
+        self.clients.retain(|login, _| login.rsplit('@').next().is_some_and(&is_visible));
+        Self { nodes: Vec::new(), statements: Vec::new(), ..self }
+    }
 }
 
 /// Where the queries of one node's clients ran, with `[db] reads = "replicas"`.

@@ -31,6 +31,8 @@ pub enum Need {
     InspectQuery,
     /// An admin, or the deployer of the app in the path.
     Operate,
+    /// An admin, or a deployer with a pattern for the name in the path.
+    Preview,
     /// `Operate`, for the app of the run in the path.
     OperateRun,
     /// An admin or any deployer.

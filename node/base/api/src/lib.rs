@@ -238,6 +238,12 @@ pub struct App {
     pub release: u32,
     #[serde(default)]
     pub domain: Option<String>,
+    /// Where visitors reach it, through the responding node's ports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// Whether it has a web command, and was scaled to no instances.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// Whether load balancers respond with 503 instead of forwarding its requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub maintenance: bool,

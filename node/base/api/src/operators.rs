@@ -58,6 +58,9 @@ pub struct Grant {
     /// Whether `ctl domain add` accepts any name that no app has, not even by a wildcard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_domain: bool,
+    /// Further apps or patterns whose logs a deployer may read, with their secrets masked.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub logs: BTreeSet<String>,
     /// Whether a deployer may run code only in releases with `sandbox = true`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub require_sandbox: bool,
@@ -66,14 +69,27 @@ pub struct Grant {
 impl Grant {
     /// Whether `apps` has the name, or a pattern that matches it.
     pub fn covers_app(&self, app: &str) -> bool {
-        // An app's further databases are part of it.
-        let app = if app.contains('/') { app } else { crate::app_of_database(app) };
-        // Other characters occur in the names of internal stores.
-        let is_plain = |rest: &str| rest.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
-        self.apps.iter().any(|granted| match granted.strip_suffix('*') {
-            Some(prefix) => app.strip_prefix(prefix).is_some_and(is_plain),
-            None => granted == app,
-        })
+        self.apps.iter().any(|granted| matches(granted, app))
+    }
+
+    /// Whether a pattern in `apps` matches the name, as it does those of previews.
+    pub fn covers_preview(&self, name: &str) -> bool {
+        self.apps.iter().any(|granted| granted.ends_with('*') && matches(granted, name))
+    }
+
+    pub fn covers_logs(&self, app: &str) -> bool {
+        self.logs.iter().any(|granted| matches(granted, app))
+    }
+}
+
+fn matches(granted: &str, app: &str) -> bool {
+    // An app's further databases are part of it.
+    let app = if app.contains('/') { app } else { crate::app_of_database(app) };
+    // Other characters occur in the names of internal stores.
+    let is_plain = |rest: &str| rest.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+    match granted.strip_suffix('*') {
+        Some(prefix) => app.strip_prefix(prefix).is_some_and(is_plain),
+        None => granted == app,
     }
 }
 

@@ -15,6 +15,10 @@ pub enum Right<'a> {
     Inspect(Option<&'a str>),
     /// An admin, or the app's deployer.
     Operate(&'a str),
+    /// An admin, or a deployer with a pattern for this name.
+    Preview(&'a str),
+    /// As `Inspect`, or a deployer who may read the app's logs.
+    Logs(&'a str),
     /// An admin or any deployer. The leader determines the app of such a change and checks again.
     AnyApp,
     Admin,
@@ -34,6 +38,9 @@ impl Right<'_> {
         let needed = match self {
             Self::Status => return Ok(()),
             Self::Local => return Err(only_local()),
+            Self::Preview(name) if operator.grant.covers_preview(name) => return Ok(()),
+            Self::Logs(app) if operator.grant.covers_logs(app) => return Ok(()),
+            Self::Logs(app) => return Self::Inspect(Some(app)).check(operator),
             Self::Inspect(_) if role != OperatorRole::Deployer => return Ok(()),
             Self::Inspect(Some(app)) | Self::Operate(app) if deploys(app) => return Ok(()),
             Self::AnyApp if role == OperatorRole::Deployer => return Ok(()),
@@ -41,6 +48,7 @@ impl Right<'_> {
             Self::Inspect(None) => "viewer or admin".to_owned(),
             Self::Inspect(Some(app)) => format!("viewer, admin, or deployer of {app}"),
             Self::Operate(app) => format!("admin, or deployer of {app}"),
+            Self::Preview(name) => format!("admin, or deployer of a pattern that covers {name}"),
             Self::AnyApp => "deployer or admin".to_owned(),
             Self::Admin => "admin".to_owned(),
         };
@@ -81,6 +89,10 @@ pub fn of_change(change: &Change) -> Right<'_> {
         // The leader limits a deployer to previews.
         Change::RemoveAppAndData { app, backup: None } => Right::Operate(app),
 
+        Change::CreateDatabase { name }
+        | Change::CreateDatabaseOn { name, .. }
+        | Change::CreatePostgresDatabase { name, .. } => Right::Preview(name),
+
         Change::Deploy { .. }
         | Change::DeployWithEnv { .. }
         | Change::CancelOperation { .. }
@@ -120,9 +132,6 @@ pub fn of_change(change: &Change) -> Right<'_> {
         | Change::LimitCaches { .. }
         | Change::Promote { .. }
         | Change::RecoverDatabase { .. }
-        | Change::CreateDatabase { .. }
-        | Change::CreateDatabaseOn { .. }
-        | Change::CreatePostgresDatabase { .. }
         | Change::ConfigureDatabase { .. }
         | Change::RestartDatabase { .. }
         | Change::DatabaseRole { .. }

@@ -16,7 +16,9 @@ use rung_api::{BackupDone, BackupRequest};
 use rung_proto::{Code, Failure, Role};
 use rung_sched::blocking;
 
+use crate::access::Right;
 use crate::backend::{Backend, RoleRequest};
+use crate::caller::Caller;
 use crate::local::run_change;
 use crate::respond::{self, Reply};
 use crate::server::Shared;
@@ -67,6 +69,7 @@ async fn write(
 /// Handles `PUT /api/v1/dumps/DATABASE`. The restore starts only once the body is complete.
 pub async fn restore(
     shared: &Shared,
+    caller: &Caller,
     endpoint: impl Endpoint<Request = BackupRequest> + Send + 'static,
     mut body: Incoming,
 ) -> Result<Reply, Failure> {
@@ -78,11 +81,26 @@ pub async fn restore(
             return Err(Failure { what, ..failure });
         }
     };
+    // PostgreSQL's tools would run the commands in a dump as the server's Unix user.
+    if let Err(failure) = caller.require(Right::Admin)
+        && !blocking(|| is_sqlite(upload.path()))
+    {
+        return Err(failure
+            .because("a deployer can upload only a backup of the embedded engine")
+            .next("run `ctl db connect`, and load a PostgreSQL dump with pg_restore"));
+    }
     let work = move |backend: Arc<dyn Backend>| async move {
         let upload = upload;
         call(&*backend, endpoint, upload.path()).await
     };
     Ok(respond::written_json(run_change(shared, shared.config.limits.backup, work).await?))
+}
+
+fn is_sqlite(path: &std::path::Path) -> bool {
+    let mut header = [0; 16];
+    let read = std::fs::File::open(path)
+        .and_then(|it| std::os::unix::fs::FileExt::read_exact_at(&it, &mut header, 0));
+    read.is_ok() && header == *b"SQLite format 3\0"
 }
 
 async fn receive(shared: &Shared, body: &mut Incoming) -> Result<upload::Upload, Failure> {

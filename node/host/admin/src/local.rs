@@ -133,11 +133,11 @@ async fn serve(
         HostApi::DownloadDump(it) => dumps::download(shared, segment(&it.database)?).await?,
         HostApi::UploadDump(it) => {
             let restore = RestoreDatabase::new(segment(&it.database)?);
-            dumps::restore(shared, restore, request.into_body()).await?
+            dumps::restore(shared, caller, restore, request.into_body()).await?
         }
         HostApi::UploadDumpWithRoles(it) => {
             let restore = RestoreWithRoles::new(segment(&it.database)?);
-            dumps::restore(shared, restore, request.into_body()).await?
+            dumps::restore(shared, caller, restore, request.into_body()).await?
         }
         HostApi::InspectArchive(_) => {
             let body = read_body(shared, request.into_body()).await?;

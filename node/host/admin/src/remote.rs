@@ -199,6 +199,7 @@ impl Remote {
             Need::Inspect => Right::Inspect(subject).check(operator),
             Need::InspectAll => Right::Inspect(None).check(operator),
             Need::Operate => subject.map_or(Right::Admin, Right::Operate).check(operator),
+            Need::Preview => subject.map_or(Right::Admin, Right::Preview).check(operator),
             Need::AnyApp => Right::AnyApp.check(operator),
             Need::Admin => Right::Admin.check(operator),
             Need::Local => Right::Local.check(operator),
@@ -206,7 +207,13 @@ impl Remote {
                 let app = match *route {
                     GetHistory::ROUTE => crate::history::parse(query)?.app,
                     GetTraffic::ROUTE => Query::parse(query, ROUTES_PARAMETERS)?.text("app"),
-                    _ => Query::parse(query, local::LOG_PARAMETERS)?.text("app"),
+                    _ => {
+                        let app = Query::parse(query, local::LOG_PARAMETERS)?.text("app");
+                        return app
+                            .as_deref()
+                            .map_or(Right::Inspect(None), Right::Logs)
+                            .check(operator);
+                    }
                 };
                 Right::Inspect(app.as_deref()).check(operator)
             }

@@ -8,5 +8,6 @@ pub mod control_machine;
 pub mod follow;
 pub mod observe;
 pub mod protocol;
+pub mod site_url;
 pub mod soft_state;
 pub mod streams;

@@ -13,7 +13,11 @@ pub fn shards(kind: StoreKind, state: &State, view: &View) -> Vec<DatabaseShard>
     for database in state.stores(kind).filter(|store| store.staging.is_none()) {
         for (number, record) in &database.shards {
             let shard = shard(&database.name, *number, record, state, view);
-            shards.push(DatabaseShard { engine: kind.engine(), ..shard });
+            shards.push(DatabaseShard {
+                engine: kind.engine(),
+                want: state.replica_count(database).min(state.nodes.len()),
+                ..shard
+            });
         }
     }
     shards
@@ -60,6 +64,8 @@ fn shard(
         primary: primary.map(|(node, _)| state.node_name(node)),
         position: primary.map_or(0, |(_, copy)| copy.sequence),
         replicas,
+        want: 0,
+        placed: record.placement.replicas.iter().map(|node| state.node_name(*node)).collect(),
         witness: record.witness.map(|node| state.node_name(node)),
         archive: archive(database, record, state, view),
         scrub: scrub(record, view),

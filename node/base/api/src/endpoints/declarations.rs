@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use rung_proto::{Digest, Failure, Prefix, Role};
 
 use super::Need::{
-    Admin, AnyApp, AnyRole, Inspect, InspectAll, InspectQuery, Local, Operate, OperateRun,
+    Admin, AnyApp, AnyRole, Inspect, InspectAll, InspectQuery, Local, Operate, OperateRun, Preview,
 };
 use super::{Effect, Endpoint, Group, Need, Raw, Route, declare};
 use crate::import::{ImportPlan, ImportRequest, ImportStatus};
@@ -98,7 +98,7 @@ declare! {
             long_post("dumps/{database}", Operate).audit("download a backup of the database {}");
         /// Restores the backup in the body, once all of it has arrived.
         UploadDump(database): Raw => RestoreReport =
-            put("dumps/{database}", Admin).audit("restore the database {} from an upload");
+            put("dumps/{database}", Preview).audit("restore the database {} from an upload");
         /// The same, and creates the roles of the dump.
         UploadDumpWithRoles(database): Raw => RestoreReport =
             put("dumps/{database}/with-roles", Admin)
@@ -173,7 +173,7 @@ declare! {
     /// Databases
     DbApi {
         /// The statements, sessions and shard key values of all databases.
-        GetDatabaseTop: () => DatabaseTop = get("databases", Admin);
+        GetDatabaseTop: () => DatabaseTop = get("databases", AnyApp);
         /// Internal: serves `POST archives`.
         ReadArchive: ArchiveRequest => ArchiveContent = get("roles/db/archives", Local);
         /// The URLs of a database.

@@ -40,6 +40,7 @@ fn row(entry: &Entry) -> String {
         Need::Inspect | Need::InspectQuery => "viewer, its deployer",
         Need::InspectAll => "viewer",
         Need::Operate | Need::OperateRun => "its deployer",
+        Need::Preview => "deployer of previews",
         Need::AnyApp => "deployer",
         Need::Admin => "",
         Need::Local => "Unix socket only",

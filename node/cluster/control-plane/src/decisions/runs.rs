@@ -246,6 +246,9 @@ fn choose_node(run: &RunRecord, placer: &Placer, state: &State, view: &View) -> 
     hosts.min_by_key(rank).map(|host| host.node.id)
 }
 
+/// A failed first deploy removes its app, and so its logs.
+pub(crate) const FIRST_DEPLOY_ADVICE: &str = "correct the error, and deploy again";
+
 /// The progress of the step that has created a run.
 pub(crate) fn progress(id: Option<InstanceId>, state: &State, view: &View) -> Progress {
     let Some(run) = id.and_then(|id| state.runs.get(&id)) else {
@@ -258,16 +261,16 @@ pub(crate) fn progress(id: Option<InstanceId>, state: &State, view: &View) -> Pr
         (Some(result), _) if result.outcome.is_success() => Progress::Reached,
         (Some(result), _) if let Some(blocker) = blocker => {
             let next = format!("{blocker}; end that transaction, then deploy again");
-            Progress::Failed(failure(run, result).next(next))
+            Progress::Failed(failure(run, result, state).next(next))
         }
         (None, _) if let Some(blocker) = blocker => Progress::Waiting(blocker.clone()),
-        (Some(result), _) => Progress::Failed(failure(run, result)),
+        (Some(result), _) => Progress::Failed(failure(run, result, state)),
         (None, None) => Progress::Waiting(String::new()),
         (None, Some(node)) => Progress::Waiting(format!("on {node}")),
     }
 }
 
-fn failure(run: &RunRecord, result: &RunResult) -> Failure {
+fn failure(run: &RunRecord, result: &RunResult, state: &State) -> Failure {
     let RunRecord { app, kind, .. } = run;
     let next = match (kind, &result.outcome) {
         (RunKind::Build { .. }, RunOutcome::Lost) => "deploy again".to_owned(),
@@ -280,6 +283,9 @@ fn failure(run: &RunRecord, result: &RunResult) -> Failure {
             .to_owned(),
         (_, RunOutcome::TimedOut) => "raise `timeout` in its section of rung.toml".to_owned(),
         _ if kind.is_console() => String::new(),
+        _ if state.apps.get(app).is_some_and(|it| it.current.is_none()) => {
+            FIRST_DEPLOY_ADVICE.to_owned()
+        }
         _ => format!("`ctl logs {app}` shows its output"),
     };
     Failure::new(Code::AppFailed, format!("{kind} of {app} {}", result.outcome))

@@ -40,6 +40,7 @@ pub(super) fn drain(name: &str, state: &State, view: &View) -> Result<Planned, F
     let mut steps =
         vec![StepRecord::new(format!("wait for {name} to be empty"), empty, drain_step_ms(state))];
     steps.extend(super::volumes::recovery_steps(node, state, view));
+    steps.extend(redundancy_warning(node, state, view));
     Ok(Some(NewOperation {
         kind: "drain".to_owned(),
         summary: format!("drain {name}"),
@@ -49,6 +50,24 @@ pub(super) fn drain(name: &str, state: &State, view: &View) -> Result<Planned, F
         steps,
         compensation: Vec::new(),
     }))
+}
+
+/// A store needs three nodes to survive the loss of one.
+fn redundancy_warning(node: &NodeRecord, state: &State, view: &View) -> Option<StepRecord> {
+    let remaining =
+        |role| roles::candidates(role, state, view).iter().filter(|it| it.id != node.id).count();
+    let affected = state.databases.values().filter(|store| {
+        let mut replicas = store.shards.values().map(|it| &it.placement.replicas);
+        replicas.any(|it| it.len() > 1 && it.contains(&node.id)) && remaining(store.kind.role()) < 3
+    });
+    let names = Vec::from_iter(affected.map(|it| it.name.as_str()));
+    let more =
+        if names.len() > 1 { format!(" and {} more", names.len() - 1) } else { String::new() };
+    let name = format!(
+        "warning: this ends the redundancy of {}{more}; add a node before another fails",
+        names.first()?
+    );
+    Some(StepRecord::new(name, Work::Apply(Vec::new()), STEP_MS))
 }
 
 pub(super) fn cordon(name: &str, on: bool, state: &State) -> Result<Planned, Failure> {

@@ -94,18 +94,18 @@ fn check_grant(grant: &Grant) -> Result<(), Failure> {
         return Err(usage(format!("the role {} applies to the whole cluster", grant.role))
             .next("remove --app and --domain, or use --role deployer"));
     }
-    if !is_deployer && grant.any_domain {
-        return Err(usage("--any-domain applies only to deployers")
+    if !is_deployer && (grant.any_domain || !grant.logs.is_empty()) {
+        return Err(usage("--any-domain and --logs apply only to deployers")
             .next("remove it, or use --role deployer"));
     }
     if !is_deployer && grant.require_sandbox {
         return Err(usage("--require-sandbox applies only to deployers")
             .next("remove it, or use --role deployer"));
     }
-    if grant.apps.len().max(grant.domains.len()) > MAX_APPS {
+    if (grant.apps.len() + grant.logs.len()).max(grant.domains.len()) > MAX_APPS {
         return Err(usage(format!("a deployer has at most {MAX_APPS} apps and as many domains")));
     }
-    for app in &grant.apps {
+    for app in grant.apps.iter().chain(&grant.logs) {
         rung_bundle::check_name(app.strip_suffix("-*").unwrap_or(app)).map_err(|why| {
             usage("an app's name is invalid")
                 .because(why)

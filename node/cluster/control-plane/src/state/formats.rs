@@ -103,7 +103,9 @@ impl Command {
             Command::Backup(BackupCommand::PutApp(app)) if !app.domains.is_empty() => {
                 super::customer_domains::FORMAT
             }
-            Command::PutOperator(it) if it.grant.any_domain => super::customer_domains::FORMAT,
+            Command::PutOperator(it) if it.grant.any_domain || !it.grant.logs.is_empty() => {
+                super::customer_domains::FORMAT
+            }
             Command::PutLogDrain { .. } => LOG_DRAIN_FORMAT,
             Command::SetBareUrl { .. } => super::redis_urls::FORMAT,
             Command::Volume { change: super::VolumeCommand::Inherit { .. }, .. } => {

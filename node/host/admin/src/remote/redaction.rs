@@ -32,6 +32,7 @@ enum Body {
     Status,
     Top,
     Operations,
+    DatabaseTop,
     Operation,
     Findings,
     CronJobs,
@@ -64,6 +65,7 @@ impl Redactor {
             _ if operator.grant.role == OperatorRole::Admin => return None,
             api::GetStatus::ROUTE => Body::Status,
             api::GetTop::ROUTE => Body::Top,
+            api::GetDatabaseTop::ROUTE => Body::DatabaseTop,
             api::ListOperations::ROUTE => Body::Operations,
             api::GetOperation::ROUTE => Body::Operation,
             api::ListFindings::ROUTE | api::CheckUnsavedFiles::ROUTE => Body::Findings,
@@ -124,6 +126,10 @@ impl Redactor {
             Body::Runs => self.rewrite_list(json, Self::in_run).await,
             Body::LogLine => self.rewrite(json, Self::in_log_line).await,
             Body::LogRecord => self.rewrite(json, Self::in_log_record).await,
+            Body::DatabaseTop => {
+                let top = parse::<rung_api::DatabaseTop>(json)?;
+                Ok(respond::json_line(&top.only(|it| self.operator.grant.covers_app(it))).into())
+            }
             Body::Findings => {
                 let mut findings: Vec<Finding> = parse(json)?;
                 self.redact_findings(&mut findings).await;
@@ -177,7 +183,7 @@ impl Redactor {
         if output.is_empty() || Right::Operate(app).check(&self.operator).is_ok() {
             return output.to_owned();
         }
-        if Right::Inspect(Some(app)).check(&self.operator).is_err() {
+        if Right::Logs(app).check(&self.operator).is_err() {
             return OTHER_APP.to_owned();
         }
         self.backend.mask_secrets(app, output).await.unwrap_or_else(|_| UNAVAILABLE.to_owned())

@@ -248,6 +248,8 @@ pub fn status() -> Status {
             node(3, "west", NodeState::Down, &[], ControlRole::Follower),
         ],
         db: vec![DatabaseShard {
+            want: 0,
+            placed: Vec::new(),
             database: "photos".to_owned(),
             engine: Engine::Embedded,
             shard: 0,
@@ -270,6 +272,8 @@ pub fn status() -> Status {
             name: "photos".to_owned(),
             release: 4,
             domain: Some("photos.test".to_owned()),
+            url: None,
+            stopped: false,
             maintenance: false,
             home: None,
             blocked: Vec::new(),

@@ -57,6 +57,7 @@ impl FakeOperators {
                 apps,
                 domains: [].into(),
                 any_domain: false,
+                logs: [].into(),
                 require_sandbox: false,
             },
             token_hash: sha256(&token.secret),

@@ -283,7 +283,8 @@ impl LeaderRequests {
             rung_control_plane::plans::record_source(&mut new, source);
         }
         if request.dry_run {
-            let steps = new.steps.iter().map(|step| step.name.clone()).collect();
+            let mut steps = self.variable_changes(&request.change, &new).map_err(refused)?;
+            steps.extend(new.steps.iter().map(|step| step.name.clone()));
             let plan = ChangeAnswer::Plan { index: state.index, summary: new.summary, steps };
             return Ok(LeaderAnswer::Change(plan));
         }

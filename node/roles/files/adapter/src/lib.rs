@@ -26,6 +26,7 @@ use rung_control_plane::state::StoreKind;
 use rung_control_plane::{State, View};
 use rung_files::{Files, FilesConfig, Limits};
 use rung_host::cluster::protocol::{STREAM_FILES, service};
+use rung_host::cluster::site_url::site_url;
 use rung_host::handle::offers::SharedDirectory;
 use rung_host::machine::limits::{Usage, store_usage};
 use rung_host::{Host, NodeRole, Port, PortSpec};
@@ -118,7 +119,7 @@ fn runtime(host: &Host) -> Result<Runtime, Failure> {
 fn bind(host: &Arc<Host>, files: &Files, runtime: Handle) {
     let (state, settings) = (host.control.watch_state(), host.settings.clone());
     host.bindings.provide(Role::Files, move |process| {
-        let public = |domain: &str| variables::public_endpoint(domain, &state.borrow(), &settings);
+        let public = |domain: &str| site_url(domain, &state.borrow(), &settings);
         variables::of(process, public)
     });
     let (files, node) = (files.clone(), Arc::downgrade(host));

@@ -7,11 +7,12 @@ use rung_api::soft::BucketStatus;
 use rung_api::{BucketAccess, BucketInfo};
 use rung_control_plane::state::{AppRecord, DatabaseRecord, StoreKind};
 use rung_control_plane::{State, View};
+use rung_host::cluster::site_url::site_url;
 use rung_host::handle::role::{endpoint, respond};
 use rung_proto::{Code, Failure, Role};
 
 use crate::FilesRole;
-use crate::variables::{REGION, public_endpoint};
+use crate::variables::REGION;
 
 pub async fn answer(role: &FilesRole, request: RoleRequest) -> Result<Bytes, Failure> {
     match endpoint(Role::Files, &request)? {
@@ -52,7 +53,7 @@ async fn access(role: &FilesRole, app: &str) -> Result<BucketAccess, Failure> {
     Ok(BucketAccess {
         bucket: app.to_owned(),
         endpoint: format!("http://{address}"),
-        public_endpoint: domain.map(|domain| public_endpoint(domain, &state, &host.settings)),
+        public_endpoint: domain.map(|domain| site_url(domain, &state, &host.settings)),
         region: REGION.to_owned(),
         access_key_id: app.to_owned(),
         secret_access_key: host.password(Role::Files, app).await?,

@@ -1,29 +1,11 @@
 //! The variables through which an app's processes reach its bucket.
 
-use rung_control_plane::State;
-use rung_control_plane::decisions::certificates::{has_certificate, is_public};
 use rung_host::handle::bindings::Process;
-use rung_host::machine::settings::Settings;
-use rung_host::{HTTP_PORT, HTTPS_PORT};
 
 /// With `us-east-1`, boto3 would presign URLs with signature version 2.
 pub const REGION: &str = "rung";
 
 type Variables = Vec<(&'static str, String)>;
-
-/// The URL of `[files] domain`. It is HTTPS if the domain has a certificate or is about to get one.
-pub fn public_endpoint(domain: &str, state: &State, settings: &Settings) -> String {
-    let is_secure =
-        has_certificate(domain, state) || state.authority.is_some() && is_public(domain);
-    let (scheme, standard, chosen, default) = match is_secure {
-        true => ("https", 443, settings.ports.https, HTTPS_PORT),
-        false => ("http", 80, settings.ports.http, HTTP_PORT),
-    };
-    match chosen.unwrap_or(default.address(settings).port()) {
-        port if port == standard => format!("{scheme}://{domain}"),
-        port => format!("{scheme}://{domain}:{port}"),
-    }
-}
 
 /// `public` returns the URL of a domain.
 pub fn of(process: Process<'_>, public: impl Fn(&str) -> String) -> Variables {

@@ -69,6 +69,8 @@ mod tests {
             problem: None,
         };
         DatabaseShard {
+            want: 0,
+            placed: Vec::new(),
             database: "redis/app".to_owned(),
             engine: Default::default(),
             shard: 0,

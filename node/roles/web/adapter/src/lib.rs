@@ -33,6 +33,7 @@ use rung_api::{Finding, LogSearch, Status};
 use rung_control_plane::queries::lifecycle;
 use rung_control_plane::{State, View};
 use rung_host::cluster::protocol::{STREAM_HTTP, STREAM_RUN};
+use rung_host::cluster::site_url::site_url;
 use rung_host::handle::offers::SharedDirectory;
 use rung_host::handle::role::{
     AppLine, AppLog, LogFiles, LogFormat, OutputLine, endless, endpoint, respond,
@@ -159,6 +160,9 @@ impl NodeRole for WebRole {
 
     fn status(&self, state: &State, view: &View, status: &mut Status) {
         status.apps = state.apps.keys().filter_map(|app| status::app(app, state, view)).collect();
+        for app in status.apps.iter_mut().filter(|it| !it.private) {
+            app.url = app.domain.as_ref().map(|it| site_url(it, state, &self.host.settings));
+        }
         status.warnings.extend(status::warnings(state, view));
     }
 

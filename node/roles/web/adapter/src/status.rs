@@ -32,6 +32,10 @@ pub fn app(name: &str, state: &State, view: &View) -> Option<App> {
         name: name.to_owned(),
         release: record.current.unwrap_or(0),
         domain: manifest.and_then(|manifest| manifest.domains().next().cloned()),
+        url: None,
+        stopped: manifest.is_some_and(rung_bundle::Manifest::has_web)
+            && record.want(None) == 0
+            && record.scale(None).is_none(),
         maintenance: record.maintenance,
         home: record.home.clone(),
         blocked: record.blocked.iter().copied().collect(),

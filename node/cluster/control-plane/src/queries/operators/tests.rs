@@ -17,6 +17,7 @@ fn grant(role: OperatorRole, apps: &[&str], domains: &[&str]) -> Grant {
         apps: set(apps),
         domains: set(domains),
         any_domain: false,
+        logs: [].into(),
         require_sandbox: false,
     }
 }

@@ -306,7 +306,10 @@ fn bad_instance(instance: &InstanceRecord, state: &State, view: &View) -> Option
     Some(
         Failure::new(Code::AppFailed, what)
             .because(status.problem.clone().unwrap_or_default())
-            .next(format!("see `ctl logs {name}` for details")),
+            .next(match state.apps.get(&instance.app).and_then(|it| it.current) {
+                Some(_) => format!("see `ctl logs {name}` for details"),
+                None => crate::decisions::runs::FIRST_DEPLOY_ADVICE.to_owned(),
+            }),
     )
 }
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use rung_control_plane::Command;
 use rung_control_plane::plans::{Prepared, merge_env};
 use rung_control_plane::queries::passwords::{current_ids, current_name, orphaned_roles};
 use rung_control_plane::queries::{attachments, bindings};
 use rung_control_plane::state::ReleaseRecord;
 use rung_control_plane::state::command::Environment;
+use rung_control_plane::state::operation::NewOperation;
 use rung_control_plane::state::sealed::Sealed;
 use rung_control_plane::state::secrets::env_purpose;
 use rung_proto::{Code, Digest, Failure, encoding};
@@ -85,6 +87,33 @@ impl LeaderRequests {
         }
         let sealed = self.key()?.seal(&env_purpose(app), &encoding::encode(&new));
         Ok(Some((sealed, new.into_keys().collect())))
+    }
+
+    /// The lines of a plan that name the variables of a change. An operation's steps omit them,
+    /// because every operator can read those.
+    pub(super) fn variable_changes(
+        &self,
+        change: &rung_api::Change,
+        new: &NewOperation,
+    ) -> Result<Vec<String>, Failure> {
+        let (set, unset) = match change {
+            rung_api::Change::SetEnv { set, unset, .. } => (set, &unset[..]),
+            rung_api::Change::DeployWithEnv { set, .. } => (set, &[][..]),
+            _ => return Ok(Vec::new()),
+        };
+        let app = new.initial.iter().find_map(|command| match command {
+            Command::SetEnv { app, .. } | Command::StageEnv { app, .. } => Some(app),
+            _ => None,
+        });
+        let Some((_, old)) = app.map(|app| self.variables(app, false)).transpose()? else {
+            return Ok(Vec::new());
+        };
+        let changed = set.iter().filter(|(name, value)| old.get(*name) != Some(value));
+        let set =
+            changed.map(|(name, _)| (if old.contains_key(name) { "replace" } else { "add" }, name));
+        let removed =
+            unset.iter().filter(|name| old.contains_key(*name)).map(|name| ("remove", name));
+        Ok(set.chain(removed).map(|(verb, name)| format!("{verb} the variable {name}")).collect())
     }
 
     /// The current or staged variables of an app, and their version. Any voter can open them.
