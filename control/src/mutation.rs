@@ -149,7 +149,14 @@ pub async fn follow(
 ) -> Result<Exit, Trouble> {
     let mut watch = Watch::new(screen, client, id);
     match watch.wait(first, deadline).await? {
-        Some(operation) => finish(screen, &operation),
+        Some(mut operation) => {
+            if let Some(failure) =
+                operation.failure.as_mut().filter(|_| watch.has_shown_failure && !screen.is_json())
+            {
+                failure.why = "see its output above".to_owned();
+            }
+            finish(screen, &operation)
+        }
         None => {
             screen.note(&format!("operation {id} is still running; follow it with"));
             screen.note(&format!("  ctl op watch {id}"));

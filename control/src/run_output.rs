@@ -22,7 +22,7 @@ const MAX_LINE_BYTES: usize = 16 * 1024;
 pub struct RunOutput {
     pub run: InstanceId,
     step_finished: watch::Sender<bool>,
-    task: JoinSet<()>,
+    task: JoinSet<bool>,
 }
 
 impl RunOutput {
@@ -33,14 +33,16 @@ impl RunOutput {
     pub fn stream(client: Client, run: InstanceId) -> Self {
         let mut output = Self::skip(run);
         let step_finished = output.step_finished.subscribe();
-        output.task.spawn(Reader { client, run, step_finished, has_printed: false }.read());
+        let mut reader = Reader { client, run, step_finished, has_printed: false };
+        output.task.spawn(async move { reader.read().await && reader.has_printed });
         output
     }
 
-    /// Waits for the rest of the output, after the run's step has finished.
-    pub async fn finish(&mut self) {
+    /// Waits for the rest of the output, after the run's step has finished. Returns whether
+    /// this call has seen all of it printed.
+    pub async fn finish(&mut self) -> bool {
         self.step_finished.send_replace(true);
-        self.task.join_next().await;
+        matches!(self.task.join_next().await, Some(Ok(true)))
     }
 }
 
@@ -52,7 +54,8 @@ struct Reader {
 }
 
 impl Reader {
-    async fn read(mut self) {
+    /// Returns whether the output was read to the end of a process that has exited.
+    async fn read(&mut self) -> bool {
         loop {
             let is_last_attempt = *self.step_finished.borrow();
             let mut streams = [Lines::default(), Lines::default()];
@@ -61,15 +64,17 @@ impl Reader {
             match result {
                 // A run that has not started may have left this node for another one.
                 Some(Ok(RunOutcome::Canceled | RunOutcome::Lost)) if !self.has_printed => {}
-                Some(Ok(_)) | None => return,
+                Some(Ok(outcome)) => return matches!(outcome, RunOutcome::Exited { .. }),
+                None => return false,
                 Some(Err(failure)) if !attach::may_retry(&failure) => {
                     let why = clean(&failure.what);
-                    return print(&format!("    (the output is not available: {why})\n"));
+                    print(&format!("    (the output is not available: {why})\n"));
+                    return false;
                 }
                 Some(Err(_)) => {}
             }
             if is_last_attempt {
-                return;
+                return false;
             }
             let finished = self.step_finished.wait_for(|it| *it);
             let _ = tokio::time::timeout(RETRY_INTERVAL, finished).await;

@@ -36,13 +36,25 @@ pub struct Watch<'a> {
     /// Whether the current step has a run.
     in_run: watch::Sender<bool>,
     is_quiet: bool,
+    /// Whether the output of the run that has failed was printed.
+    pub has_shown_failure: bool,
     pub last: Option<Operation>,
 }
 
 impl<'a> Watch<'a> {
     pub fn new(screen: &'a Screen, client: &'a Client, id: OperationId) -> Self {
         let (progress, outputs, in_run) = Default::default();
-        Self { screen, client, id, progress, outputs, in_run, is_quiet: false, last: None }
+        Self {
+            screen,
+            client,
+            id,
+            progress,
+            outputs,
+            in_run,
+            is_quiet: false,
+            has_shown_failure: false,
+            last: None,
+        }
     }
 
     /// Returns the finished operation, or `None` after Ctrl-C or at the deadline.
@@ -111,7 +123,7 @@ impl<'a> Watch<'a> {
                 self.outputs.insert(at, output);
             }
             if let Some(output) = self.outputs.get_mut(&at).filter(|_| !is_active(step)) {
-                output.finish().await;
+                self.has_shown_failure |= output.finish().await && step.state == StepState::Failed;
             }
             if let Some(line) = self.progress.line(at, step, style) {
                 self.screen.note(&line);

@@ -17,7 +17,7 @@ use super::ChangeOptions;
     ctl deploy --env-file .env\n  \
     ctl deploy --image ghcr.io/acme/shop:1.4\n  \
     ctl deploy --as shop-pr-7 --domain pr-7.example.org --expires 7d\n  \
-    ctl deploy rung.staging.toml\n  \
+    ctl deploy --environment staging\n  \
     ctl deploy --dry-run ."
 )]
 pub struct DeployArguments {
@@ -46,21 +46,28 @@ pub struct DeployArguments {
 }
 
 #[derive(Args, Clone, Debug, Default)]
+#[command(group(clap::ArgGroup::new("separate").multiple(true)))]
 pub struct Variant {
     /// Deploy as a separate app, with its own stores and secrets
-    #[arg(long = "as", value_name = "APP")]
+    #[arg(long = "as", value_name = "APP", group = "separate")]
     pub name: Option<String>,
+    /// Deploy as a separate app, with the overrides of `[environment.NAME]`
+    #[arg(long, value_name = "NAME", group = "separate")]
+    pub environment: Option<String>,
+    /// Whether the environment's `seed` command runs
+    #[arg(skip)]
+    pub seeds: bool,
     /// The domain of that app; can be repeated
-    #[arg(long, requires = "name")]
+    #[arg(long, requires = "separate")]
     pub domain: Vec<String>,
     /// The private service that it calls for an entry of `[services]`; can be repeated
-    #[arg(long, value_name = "VARIABLE=APP", requires = "name")]
+    #[arg(long, value_name = "VARIABLE=APP", requires = "separate")]
     pub service: Vec<String>,
     /// The app whose store it attaches for a section with `of`; can be repeated
-    #[arg(long, value_name = "SECTION=APP", requires = "name")]
+    #[arg(long, value_name = "SECTION=APP", requires = "separate")]
     pub attach: Vec<String>,
     /// Let it use the same attached stores, and outside database, Redis or broker, as the original
-    #[arg(long, requires = "name")]
+    #[arg(long, requires = "separate")]
     pub share_stores: bool,
     /// Remove the app and its data this long after the deploy, such as 7d; only for a new app or a
     /// preview

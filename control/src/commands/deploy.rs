@@ -3,9 +3,11 @@
 mod acls;
 mod backlogs;
 pub(super) mod compose;
+mod environment;
 mod page_cache;
 pub(super) mod project;
 mod variant;
+mod workspace;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -32,7 +34,7 @@ pub async fn run(
     client: impl FnOnce() -> Result<Client, Failure>,
     arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
-    if let Some(app) = &arguments.app {
+    if let Some(app) = arguments.app.as_ref().filter(|_| arguments.variant.environment.is_none()) {
         let path = &arguments.folder;
         let path = if path.is_file() { path.clone() } else { path.join(FILE_NAME) };
         if arguments.variant.name.clone().or_else(|| manifest_name(&path)).as_ref() != Some(app) {
@@ -113,7 +115,17 @@ async fn deploy_app(
     if matches!(exit, Exit::Done) && !options.dry_run && !packed.manifest.workers.is_empty() {
         Box::pin(backlogs::warn(screen, client, &packed.manifest.name)).await;
     }
+    if matches!(exit, Exit::Done) && !options.dry_run && packed.manifest.has_site() {
+        Box::pin(show_url(screen, client, &packed.manifest.name)).await;
+    }
     Ok(exit)
+}
+
+async fn show_url(screen: &Screen, client: &Client, app: &str) {
+    let apps = client.status().await.map(|status| status.apps).unwrap_or_default();
+    if let Some(url) = apps.into_iter().find(|it| it.name == app).and_then(|it| it.url) {
+        screen.note(&format!("{app} is at {}", clean(&url)));
+    }
 }
 
 /// The deploy has ended, so a failure of this check is ignored.

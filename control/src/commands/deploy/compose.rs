@@ -60,6 +60,9 @@ impl Deploy {
         if arguments.image.is_some() {
             return Err(invalid("--image does not apply; each service names its image"));
         }
+        if arguments.variant.environment.is_some() {
+            return Err(invalid("--environment does not apply; use --as and --env-file"));
+        }
         let is_checked = arguments.variant.name.is_some() && !arguments.variant.share_stores;
         let original = table.get("name").and_then(Value::as_str).filter(|_| is_checked);
         let original = original.map(str::to_owned);

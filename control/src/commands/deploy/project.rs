@@ -20,13 +20,23 @@ pub fn parse(bytes: &[u8], is_image: bool) -> Result<Manifest, ManifestError> {
 pub async fn run(
     screen: &Screen,
     client: &Client,
-    arguments: DeployArguments,
+    mut arguments: DeployArguments,
 ) -> Result<Exit, Trouble> {
     refuse_manifest_list(&arguments.folder)?;
     let set = arguments.env_file.as_deref().map(|path| read_variables(screen, path)).transpose()?;
     let (set, is_image) = (set.unwrap_or_default(), arguments.image.is_some());
     let text = variant::select(&arguments.folder, &arguments.variant, is_image)?.rung_toml;
     let manifest = parse(&text, is_image).map_err(Failure::from)?;
+    if arguments.variant.environment.is_some() {
+        if let Some(app) = arguments.app.as_ref().filter(|it| **it != manifest.name) {
+            let failure = Failure::new(Code::Usage, format!("this would not deploy {app}"));
+            return Err(failure
+                .because(format!("the environment's app is {}", manifest.name))
+                .into());
+        }
+        let apps = client.status().await?.apps;
+        arguments.variant.seeds = !apps.iter().any(|it| it.name == manifest.name && it.release > 0);
+    }
     let mut missing = manifest.env_required.clone();
     if !missing.is_empty() {
         let stored = deploy_env::stored(client, &manifest).await?;

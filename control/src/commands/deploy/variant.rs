@@ -8,6 +8,7 @@ use rung_bundle::{Manifest, ManifestError};
 use rung_proto::{Code, Failure};
 use toml::{Table, Value};
 
+use super::environment::Environment;
 use crate::args::Variant;
 
 pub struct Selected {
@@ -49,29 +50,45 @@ pub fn select(path: &Path, variant: &Variant, is_image: bool) -> Result<Selected
         (path, rung_bundle::pack::manifest_file(path)?)
     };
     let parse = |bytes: &[u8]| super::project::parse(bytes, is_image);
-    let original = parse(&rung_toml).map_err(|error| invalid(path, error))?;
-    let mut notes = Vec::new();
-    if variant.name.is_some() || variant.expires.is_some() {
-        let table = rung_bundle::text::decode(&rung_toml).ok().and_then(|text| text.parse().ok());
-        let mut table: Table = table.ok_or_else(|| usage("the manifest is not TOML"))?;
-        if let Some(name) = &variant.name {
-            notes = rename(&mut table, &original, name, &variant.domain)?;
-            relink(&mut table, &original, name, &variant.service)?;
-            reattach(&mut table, &original, variant)?;
-        }
-        // TOML omits the header of a table that has only further tables.
-        if let Some((db, own)) = section(&mut table, "db").zip(original.db) {
-            let has_only_further = !db.is_empty() && db.values().all(Value::is_table);
-            db.extend(has_only_further.then(|| ("replicas".to_owned(), own.replicas.into())));
-        }
-        if let Some(time) = &variant.expires {
-            table.insert("expires".to_owned(), time.as_str().into());
-        }
+    let mut original = parse(&rung_toml).map_err(|error| invalid(path, error))?;
+    let table = rung_bundle::text::decode(&rung_toml).ok().and_then(|text| text.parse().ok());
+    let written: Table = table.ok_or_else(|| usage("the manifest is not TOML"))?;
+    let (mut table, mut variant, mut notes) = (written.clone(), variant.clone(), Vec::new());
+    let derived =
+        |table: &Table| parse(table.to_string().as_bytes()).map_err(|error| usage(error.message));
+    let environment = Environment::take(&mut table, &original.name, &mut variant)?;
+    if let Some(environment) = &environment {
+        mark_main_database(&mut table, &original);
+        environment.apply(&mut table);
+        original = derived(&table)?;
+        environment.add_choices(&original, &mut variant);
+    }
+    if let Some(name) = &variant.name {
+        notes = rename(&mut table, &original, name, &variant.domain)?;
+        // What it specifies itself replaces what the new name implies.
+        environment.iter().for_each(|it| it.reapply(&mut table));
+        relink(&mut table, &original, name, &variant.service)?;
+        reattach(&mut table, &original, &variant)?;
+    }
+    environment.iter().filter(|_| variant.seeds).for_each(|it| it.seed(&mut table));
+    table.extend(variant.expires.clone().map(|time| ("expires".to_owned(), time.into())));
+    let folder =
+        super::workspace::relocate(&mut table, folder)?.unwrap_or_else(|| folder.to_owned());
+    if table != written {
+        mark_main_database(&mut table, &original);
+        derived(&table)?;
         rung_toml = table.to_string().into_bytes();
-        parse(&rung_toml).map_err(|error| usage(error.message))?;
     }
     let original = (variant.name.is_some() && !variant.share_stores).then_some(original.name);
-    Ok(Selected { folder: folder.to_owned(), rung_toml, notes, original })
+    Ok(Selected { folder, rung_toml, notes, original })
+}
+
+/// TOML omits the header of a table that has only further tables.
+fn mark_main_database(table: &mut Table, manifest: &Manifest) {
+    if let Some((db, own)) = section(table, "db").zip(manifest.db) {
+        let has_only_further = !db.is_empty() && db.values().all(Value::is_table);
+        db.extend(has_only_further.then(|| ("replicas".to_owned(), own.replicas.into())));
+    }
 }
 
 fn invalid(path: &Path, error: ManifestError) -> Failure {
@@ -214,6 +231,37 @@ mod tests {
         Ok(rung_bundle::manifest::read_manifest(
             &select(folder.path(), &variant, false)?.rung_toml,
         )?)
+    }
+
+    #[test]
+    fn an_environment_overrides_the_rest_and_seeds_a_new_app() {
+        let text = format!(
+            "{SHOP}\nKEY = {{ random = 32 }}\n[release]\ncommand = 'a; b'\n[cron.mail]\nschedule = '@daily'\ncommand = 'x'\n\
+             [environment.qa]\ndomain = 'qa.test'\nseed = 'c'\ncron = false\nweb.instances = 3\n\
+             services.SQL = 'qa-sql'\nfiles.bucket = 'qa-uploads'\nenv.KEY = false"
+        );
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("rung.toml"), text).unwrap();
+        let read = |environment: Option<&str>, seeds| {
+            let variant = Variant {
+                environment: environment.map(str::to_owned),
+                seeds,
+                ..Variant::default()
+            };
+            select(folder.path(), &variant, false)
+                .map(|it| rung_bundle::manifest::read_manifest(&it.rung_toml).unwrap())
+        };
+        let qa = read(Some("qa"), true).unwrap();
+        assert_eq!(
+            (&*qa.name, &*qa.domain, &*qa.web.command, qa.cron.len()),
+            ("shop-qa", "qa.test", "x", 0)
+        );
+        assert_eq!((qa.release_command(), &*qa.env["KEY"]), (Some("(a; b) && (c)"), "false"));
+        assert_eq!(qa.services.unwrap()["SQL"].app, "qa-sql");
+        assert_eq!(qa.bucket.unwrap().external.unwrap().bucket.as_deref(), Some("qa-uploads"));
+        assert_eq!(read(Some("qa"), false).unwrap().release_command(), Some("a; b"));
+        assert_eq!(read(None, true).unwrap().cron.len(), 1);
+        assert!(read(Some("dev"), false).unwrap_err().what.contains("[environment.dev]"));
     }
 
     #[test]
