@@ -1,4 +1,4 @@
-// Breaks the app `jobs` in two ways, and expects the badges and `ctl status` to follow. See
+// Breaks the app `jobs` in several ways, and expects the badges and `ctl status` to follow. See
 // tests/tests/cluster/monitoring/dashboard.rs.
 const assert = require("node:assert/strict");
 const { execFileSync, spawn } = require("node:child_process");
@@ -72,6 +72,46 @@ async function breakTheBacklog({ tab, sql }) {
   await sql.query("ALTER TABLE letters RENAME TO mail");
 }
 
+async function leaveJobsWithoutAConsumer({ tab }) {
+  const connection = await load("amqplib").connect(ctl("queue", "url", "jobs").trim());
+  const channel = await connection.createConfirmChannel();
+  await channel.assertQueue("forgotten");
+  channel.sendToQueue("forgotten", Buffer.from("job"));
+  await channel.waitForConfirms();
+  await expectBadges(tab, "no consumer", { cluster: "needs attention", app: "jobs wait", database: "healthy", tiers: ["queue"] });
+  await tab.visit("queues", /^no consumer$/);
+  await channel.deleteQueue("forgotten");
+  await connection.close();
+}
+
+async function revisitedPageWaitsForNewFigures({ tab }) {
+  await tab.visit("capacity", "First bottleneck");
+  await tab.visit("apps");
+  await tab.page.evaluate(() => {
+    const now = performance.now.bind(performance);
+    performance.now = () => now() + 3_600_000;
+  });
+  const { promise: released, resolve: release } = Promise.withResolvers();
+  await tab.page.route("**/api/v1/capacity*", (route) => released.then(() => route.continue()));
+  await tab.page.evaluate(() => (location.hash = "#/capacity"));
+  await tab.page.locator(".loading").first().waitFor();
+  assert.equal(await tab.page.getByText("First bottleneck").count(), 0);
+  release();
+  await tab.see("First bottleneck");
+}
+
+async function scaleAnAutoscaledWorkerToZero({ tab }) {
+  await tab.visit("apps/jobs/instances");
+  await tab.button("Scale jobs/mail").click();
+  await tab.page.locator("dialog [name=min]").fill("0");
+  await tab.button("Show plan").click();
+  await tab.button("Scale").click();
+  await tab.page.locator("dialog .badge", { hasText: /^done$/ }).waitFor();
+  const [{ want, range }] = JSON.parse(ctl("status", "-o", "json")).apps[0].workers;
+  assert.deepEqual([want, range], [0, undefined]);
+  tab.check(/status of 409/);
+}
+
 async function main() {
   const sql = await connect();
   await sql.query("CREATE TABLE mail (id bigint PRIMARY KEY)");
@@ -84,7 +124,7 @@ async function main() {
   const tab = await open(browser, url);
   try {
     await tab.see("Live from n1");
-    for (const step of [isHealthy, blockAWriter, isHealthy, breakTheBacklog, isHealthy]) {
+    for (const step of [isHealthy, blockAWriter, isHealthy, breakTheBacklog, isHealthy, leaveJobsWithoutAConsumer, revisitedPageWaitsForNewFigures, scaleAnAutoscaledWorkerToZero]) {
       console.log(`${Math.round(process.uptime())} s: ${step.name}`);
       await step({ tab, sql });
       tab.check();

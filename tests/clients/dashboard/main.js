@@ -83,7 +83,7 @@ async function linkWorksOnce(browser, url) {
 
 async function namesAreText({ admin: tab }) {
   await tab.visit(`apps/${encodeURIComponent("<img src=//outside.test/name>")}`, "<img src=//outside.test/name>", "no such app");
-  await tab.visit("apps/shop/logs?source=failed", /500 GET shop\.test\/.*script/);
+  await tab.visit("apps/shop/logs?source=failed", /500 GET shop\.test\/.*script/, /^#\d+ via n1$/);
   await tab.visit("activity?all=operations");
   await tab.page.locator("summary", { hasText: "report" }).click();
   await tab.see("<b>eve</b>");
@@ -179,6 +179,7 @@ async function change(tab, title, verb, fields) {
   }
   await tab.page.locator("dialog .plan li").first().waitFor();
   await tab.save(`plan ${title}`);
+  const plan = await tab.page.locator("dialog .plan").innerText();
   assert.equal(JSON.parse(ctl("op", "ls", "-o", "json")).length, before);
   await tab.button(verb ?? "Cancel").click();
   if (verb) {
@@ -186,6 +187,7 @@ async function change(tab, title, verb, fields) {
     await tab.button("Close").click();
   }
   tab.check(INDEX_MOVED);
+  return plan;
 }
 
 async function failureIsExplainedAfterRollback({ admin: tab }) {
@@ -211,13 +213,19 @@ async function restartAndEditVariables({ admin: tab }) {
   const pids = () => status().apps[0].web.instances.filter((it) => it.state === "healthy").map((it) => it.pid);
   const stored = () => readFileSync(`/proc/${pids()[0]}/environ`, "utf8").split("\0").find((it) => it.startsWith("KEY="));
   await tab.visit("apps/shop/variables");
-  await change(tab, "Add variable to shop", "Save", { name: "KEY", value: "first" });
-  await change(tab, "Edit KEY", "Save", { value: '"a=<b>"\nü' });
+  assert.match(await change(tab, "Add variable to shop", "Save", { name: "KEY", value: "first" }), /add the variable KEY/);
+  await tab.button("Edit KEY").waitFor();
+  await tab.button("Add variable to shop").click();
+  await tab.page.locator("dialog [name=name]").fill("KEY");
+  await tab.button("Show plan").click();
+  assert.match(await tab.page.locator("dialog [name=name]").evaluate((it) => it.validationMessage), /exists/);
+  await tab.button("Cancel").click();
+  assert.match(await change(tab, "Edit KEY", "Save", { value: '"a=<b>"\nü' }), /replace the variable KEY/);
   const before = pids();
   await change(tab, "Restart shop", "Restart");
   assert.ok(pids().every((pid) => !before.includes(pid)));
   assert.equal(stored(), 'KEY="a=<b>"\nü');
-  await change(tab, "Remove KEY", "Remove");
+  assert.match(await change(tab, "Remove KEY", "Remove"), /remove the variable KEY/);
   assert.equal(stored(), undefined);
 }
 
@@ -239,8 +247,14 @@ async function promoteAndPlanDrain({ admin: tab }) {
   await change(tab, `Promote ${node} to primary of shop/0`, "Promote");
   await eventually("the replica is the primary", () => status().db[0].primary === node);
   await tab.visit("nodes/n2");
-  await change(tab, "Drain n2");
+  assert.match(await change(tab, "Drain n2"), /ends the redundancy/);
   assert.ok(status().nodes.every((it) => !it.draining));
+}
+
+async function appWithoutInstancesIsNotHealthy({ admin: tab }) {
+  ctl("scale", "web", "0");
+  await tab.visit("apps/shop", /^no web instance$/);
+  ctl("scale", "web", "2");
 }
 
 async function lossesAreReported({ admin: tab, relay }) {
@@ -248,6 +262,11 @@ async function lossesAreReported({ admin: tab, relay }) {
   process.kill(Number(N2_PID), "SIGKILL");
   await tab.see(/Unreachable: n2/);
   await tab.save("node down");
+  await tab.visit("nodes/n2", "cannot reach this node");
+  await tab.page.getByRole("row", { name: /^shop 0 \w+ lost$/ }).waitFor();
+  assert.equal(await tab.page.locator(".page .badge.good").count(), 0);
+  await tab.visit("databases/shop", /^(1 of 2 replicas|no primary)$/);
+  await tab.visit("");
   tab.check();
   relay.kill();
   await tab.see(/ctl dashboard is no longer running.*This page shows the state at/);
@@ -268,6 +287,7 @@ const STEPS = [
   restartAndEditVariables,
   graphsFitAYoungCluster,
   promoteAndPlanDrain,
+  appWithoutInstancesIsNotHealthy,
   lossesAreReported,
 ];
 

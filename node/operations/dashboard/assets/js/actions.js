@@ -9,11 +9,12 @@ const offer = (isAllowed, label, action) => isAllowed && button(label, () => beg
 /** `group` is the app's `web`, or one of its `workers`. */
 export function scaleButton(app, group) {
   const process = group.name ?? "web";
+  const current = group.range ? `It now autoscales from ${group.range.min} to ${group.range.max}. ` : "";
   return offer(can.operate(app), "Scale", {
     title: `Scale ${app}/${process}`,
     fields: [
-      { name: "min", label: "Instances", value: group.range?.min ?? group.want, required: true },
-      { name: "max", label: "Autoscale up to", value: group.range?.max, hint: "Leave this empty for a fixed number." },
+      { name: "min", label: "Instances", value: group.want, required: true },
+      { name: "max", label: "Autoscale up to", hint: `${current}Leave this empty for a fixed number.` },
     ],
     change: ({ min, max }) => {
       const bounds = { min: Number(min), max: Number(max || min) };
@@ -34,14 +35,18 @@ export function restartButton(app) {
   return offer(can.operate(app), "Restart", { title: `Restart ${app}`, note: RESTART_NOTE, change: () => ({ kind: "restart", app }) });
 }
 
-/** Without a `name`, the form has a field for it. */
-export function setVariableButton(app, name) {
+/** Without a `name`, the form has a field for it, which refuses those of `existing`. */
+export function setVariableButton(app, name, existing = []) {
+  const oninput = ({ target }) => {
+    const exists = existing.some((it) => it.name === target.value.trim());
+    target.setCustomValidity(exists ? "This variable exists. Use its Edit button to replace the value." : "");
+  };
   return offer(can.operate(app), name ? "Edit" : "Add variable", {
     title: name ? `Edit ${name}` : `Add variable to ${app}`,
     verb: "Save",
     note: RESTART_NOTE,
     fields: [
-      ...(name ? [] : [{ name: "name", label: "Name", type: "text", required: true }]),
+      ...(name ? [] : [{ name: "name", label: "Name", type: "text", required: true, oninput }]),
       // The stored value is not shown, so an untouched form must not erase it.
       { name: "value", label: name ? "New value" : "Value", type: "textarea", required: Boolean(name), hint: "Stored exactly as entered, including quotes and line breaks." },
     ],

@@ -22,8 +22,13 @@ export function replicaSet(shard, action = () => null) {
     followers.length ? h("div.followers", followers) : h("div.alone", badge("no replicas", "warn")));
 }
 
+/** Includes the primary. */
+export const servingCount = (shard) => (shard.primary ? 1 + shard.replicas.filter((it) => it.state === "serving").length : 0);
+
 export function storeBadge(status, shards) {
   if (shards.some((shard) => !shard.primary)) return badge("no primary", "bad");
   const isDegraded = shards.some((shard) => shard.replicas.some((replica) => replica.state !== "serving"));
-  return failureBadge(failures(status, "store", shards[0].database)) || (isDegraded ? badge("degraded", "warn") : badge("healthy", "good"));
+  const short = shards.find((shard) => servingCount(shard) < shard.want);
+  return failureBadge(failures(status, "store", shards[0].database)) ||
+    (short && badge(`${servingCount(short)} of ${short.want} replicas`, "warn")) || (isDegraded ? badge("degraded", "warn") : badge("healthy", "good"));
 }

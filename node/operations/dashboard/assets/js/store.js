@@ -9,6 +9,7 @@ const MAX_UNUSED = 40;
 
 const resources = new Map();
 let used = new Set();
+let usedBefore = new Set();
 let draw = () => {};
 let isScheduled = false;
 
@@ -18,6 +19,8 @@ let isScheduled = false;
  */
 export function read(path, { everyMs = 5000, lines = false } = {}) {
   const resource = resources.get(path) ?? { path, triedAt: -Infinity };
+  // A page that is opened again must not show its old figures as live.
+  if (!usedBefore.has(resource) && performance.now() - resource.triedAt >= everyMs) resource.value = undefined;
   // The map is ordered by last use.
   resources.delete(path);
   resources.set(path, Object.assign(resource, { everyMs, lines }));
@@ -37,7 +40,7 @@ export function redraw() {
   isScheduled = true;
   requestAnimationFrame(() => {
     isScheduled = false;
-    used = new Set();
+    [usedBefore, used] = [used, new Set()];
     if (!session.isOpen) resources.clear();
     draw();
     for (const path of [...resources.keys()].slice(0, -(used.size + MAX_UNUSED))) resources.delete(path);

@@ -3,7 +3,7 @@
 import { restartButton, rollbackButton, scaleButton, setVariableButton, unsetVariableButton } from "../actions.js";
 import { encoded } from "../api.js";
 import { h } from "../dom.js";
-import { FAILING_RATIO, errorRatio, failures, isOverloaded } from "../faults.js";
+import { FAILING_RATIO, errorRatio, failures, isOverloaded, unconsumedQueues } from "../faults.js";
 import * as format from "../format.js";
 import { graph, graphs, readHistory, seriesOf } from "../history.js";
 import { incidentNotice, newestIncidents } from "../incidents.js";
@@ -21,10 +21,12 @@ export function appBadges(status, app) {
   const health = () => {
     if (app.maintenance) return badge("maintenance", "warn");
     if (want > 0 && healthy === 0) return badge("down", "bad");
+    if (app.stopped) return badge("no web instance", "bad");
     if (isOverloaded(app)) return badge("overloaded", "bad");
     if (errorRatio(app) >= FAILING_RATIO) return badge("failing", "bad");
     const found = failures(status, "app", app.name);
     if (found.length) return failureBadge(found);
+    if (unconsumedQueues(status).some((it) => it.app === app.name)) return badge("jobs wait", "warn");
     return [app.web, ...(app.workers ?? [])].some((it) => it.healthy < it.want) ? badge("degraded", "warn") : badge("healthy", "good");
   };
   return [badge(`release ${app.release}`), health(), app.home && badge(`home ${app.home}`)];
@@ -113,10 +115,11 @@ function variablesTab({ name: app }) {
     Added: (it) => ago(it.set_at_ms),
     Actions: can.operate(app) && ((it) => [setVariableButton(app, it.name), " ", unsetVariableButton(app, it.name)]),
   });
+  const resource = read(encoded`apps/${app}/env`);
   return section("Variables", [
     h("p.muted", "Values are never shown. These variables override those in rung.toml."),
-    loaded(read(encoded`apps/${app}/env`), (variables) => (variables.length ? list(variables) : empty("No variables are set."))),
-  ], setVariableButton(app));
+    loaded(resource, (variables) => (variables.length ? list(variables) : empty("No variables are set."))),
+  ], resource.value && setVariableButton(app, null, resource.value));
 }
 
 const TABS = {

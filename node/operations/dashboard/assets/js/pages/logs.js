@@ -23,7 +23,7 @@ function search(event) {
 function logLine({ at_ms, node, instance, line, request }) {
   return h("div.log-line", { key: `${at_ms} ${node} ${instance} ${line}`, class: request?.status >= 500 && "bad" },
     h("time", { title: new Date(at_ms).toISOString() }, format.time(at_ms)),
-    h("span.origin", instance == null ? node : `${node} #${instance}`),
+    h("span.origin", instance == null ? node : request ? `#${instance} via ${node}` : `${node} #${instance}`),
     h("span.text", line.replace(TERMINAL_COLORS, "")));
 }
 

@@ -6,8 +6,9 @@ import { failures } from "../faults.js";
 import * as format from "../format.js";
 import { graphs } from "../history.js";
 import { link } from "../route.js";
+import { read } from "../store.js";
 import { dataCenters, hostOf, lossVerdict, nodeBadges, roleChips } from "../topology.js";
-import { empty, failureNotices, heading, notice, periodPicker, section, stateBadge, stats, table } from "../ui.js";
+import { badge, empty, failureNotices, heading, notice, periodPicker, section, stateBadge, stats, table } from "../ui.js";
 
 const byNode = ({ node }) => node;
 
@@ -34,14 +35,28 @@ function contents(status, { name, roles }) {
   ].filter(Boolean);
 }
 
-function instanceTable(instances) {
+function instanceTable(instances, isReachable) {
   if (!instances.length) return empty("No instance runs on this node.");
   return table(instances, (it) => it.id, {
     App: (it) => h("a", { href: link(["apps", it.app, "instances"]) }, it.app),
     Instance: (it) => `${it.process} #${it.id}`,
-    State: (it) => stateBadge(it.state),
+    State: (it) => (isReachable ? stateBadge(it.state) : badge("unreachable", "bad")),
     "#Release": (it) => it.release,
     "#Memory": (it) => format.bytes(it.usage?.memory_bytes),
+  });
+}
+
+function replicaTable(status, node, isReachable) {
+  const roles = ["redis", "files"].filter((role) => status.nodes.some((it) => it.roles.includes(role)));
+  const others = roles.flatMap((role) => read(`roles/${role}`).value ?? []).flatMap((it) => it.store ?? []);
+  const shards = [...status.db, ...others].filter((it) => it.placed?.includes(node));
+  const state = (it) => (it.primary === node ? "serving" : it.replicas.find((replica) => replica.node === node)?.state ?? "starting");
+  if (!shards.length) return empty("This node has no replica of a database, Redis store or bucket.");
+  return table(shards, (it) => `${it.database} ${it.shard}`, {
+    Store: (it) => it.database,
+    "#Shard": (it) => it.shard,
+    Role: (it) => (it.primary === node ? "primary" : "replica"),
+    State: (it) => (isReachable ? stateBadge(state(it)) : badge("lost", "bad")),
   });
 }
 
@@ -49,7 +64,8 @@ function nodePage(status, name) {
   const parent = { label: "Nodes", href: link(["nodes"]) };
   const node = status.nodes.find((it) => it.name === name);
   if (!node) return [heading(name, { parent }), empty("There is no such node.")];
-  const host = hostOf(node);
+  const isReachable = node.state === "alive";
+  const host = isReachable && hostOf(node);
   const [verdict, reasons] = lossVerdict(name);
   const subtitle = [node.dc, node.address, node.version && `version ${node.version}`].filter(Boolean).join(" · ");
   return [
@@ -62,10 +78,11 @@ function nodePage(status, name) {
         ["Free memory", `${format.bytes(host.memory_available)} of ${format.bytes(host.memory_total)}`],
         ["Free disk", `${format.bytes(host.disk_available)} of ${format.bytes(host.disk_total)}`],
         ["Memory of rungd", format.bytes(host.process_memory)]),
-      h("div.row.spread", roleChips(node), verdict),
-      reasons),
+      h("div.row.spread", roleChips(node), isReachable && verdict),
+      isReachable && reasons),
     section("History", graphs(GRAPHS, { node: name }), h("div.row", periodPicker())),
-    section("Instances", instanceTable(instancesOn(status, name))),
+    section("Instances", instanceTable(instancesOn(status, name), isReachable)),
+    section("Replicas", replicaTable(status, name, isReachable)),
   ];
 }
 

@@ -1,10 +1,11 @@
 // The front page: what needs attention, the request flow, the data centers and the apps.
 
 import { h } from "../dom.js";
-import { failures } from "../faults.js";
+import { failures, faults } from "../faults.js";
 import { flow } from "../flow.js";
 import * as format from "../format.js";
 import { incidentNotice, newestIncidents } from "../incidents.js";
+import { servingCount } from "../replicas.js";
 import { link } from "../route.js";
 import { dataCenters } from "../topology.js";
 import { badge, findingNotice, heading, notice, prose, section } from "../ui.js";
@@ -39,7 +40,7 @@ function problems(status) {
     incidents.map(incidentNotice),
   ];
   const isHealthy = status.cluster.leader && !failures(status).length && !unreachable.length && !alerts.length && !incidents.some((it) => it.ongoing) &&
-    status.apps.every((app) => app.web.healthy > 0 || app.web.want === 0) && status.db.every((shard) => shard.primary);
+    !faults(status).length && status.apps.every((app) => app.web.healthy > 0 || app.web.want === 0) && status.db.every((shard) => servingCount(shard) >= (shard.want || 1));
   return { notices, isHealthy };
 }
 

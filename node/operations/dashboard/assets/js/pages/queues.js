@@ -2,6 +2,7 @@
 
 import { scaleButton } from "../actions.js";
 import { h } from "../dom.js";
+import { isUnconsumed } from "../faults.js";
 import * as format from "../format.js";
 import { graphs } from "../history.js";
 import { read } from "../store.js";
@@ -20,7 +21,7 @@ function appQueues(app, queues, workers = []) {
   const controls = workers.map((group) => h("div.row", { key: group.name }, group.name, dots(group), scaleButton(app, group)));
   return section(app, [
     table(queues, (queue) => queue.name, {
-      Queue: (queue) => [h("strong", queue.name), queue.error && h("div.muted", prose(queue.error))],
+      Queue: (queue) => [h("strong", queue.name), isUnconsumed(queue) && [" ", badge("no consumer", "warn")], queue.error && h("div.muted", prose(queue.error))],
       Leader: (queue) => queue.leader ?? badge(queue.error ? "failing" : "none", "bad"),
       "#Waiting": (queue) => format.count(queue.error ? null : queue.ready),
       "#In progress": (queue) => format.count(queue.unacked_unknown ? null : queue.unacked),
