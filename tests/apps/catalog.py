@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 DOMAIN, PORT = "seeds.test", 8080
 ORIGIN = f"http://{DOMAIN}:{PORT}"
+NGINX_PHP = shlex.quote(str(Path(__file__).resolve().with_name("nginx-php.sh")))
 
 
 class App(NamedTuple):
@@ -29,6 +30,10 @@ class App(NamedTuple):
 
 APPS = [
     App(
+        "astro", "node dist/server/entry.mjs", "login", "chunk form", build="npm run build",
+        uploads="node_modules/.astro/sessions",
+    ),
+    App(
         "django", "gunicorn seeds.wsgi --bind $HOST:$PORT", "login guarded_file", "chunk form",
         build="python manage.py collectstatic --noinput",
         pages=("/", "/greeting", "/missing", "/static/home.js", "/static/missing.js"),
@@ -48,13 +53,17 @@ APPS = [
         uploads="uploads", has_maintenance_mode=True,
     ),
     App(
+        "laravel", NGINX_PHP, "login", random=r'(?<=value=")\w{40}', uploads="storage/framework/sessions",
+        debian_packages=("nginx", "php-fpm", "php-laravel-framework", "php-pgsql"),
+    ),
+    App(
         "next", "next start --hostname $HOST --port $PORT", "login guarded_file revalidation", "chunk form",
         build="npm run build",
         # The IDs of the build and of server actions, and the names of the chunks that contain them.
         random=r'(?<=\\"b\\":\\")[\w-]+|<!--[\w-]{21}-->|[0-9a-f]{32,42}|(?<=chunks/)[\w.~-]+',
     ),
     App(
-        "php", shlex.quote(str(Path(__file__).resolve().with_name("nginx-php.sh"))), "login upload",
+        "php", NGINX_PHP, "login upload",
         uploads="public/uploads", is_stateful=True, debian_packages=("nginx", "php-fpm"),
     ),
     App(
@@ -63,6 +72,7 @@ APPS = [
         random=r'(?<=value=")[\w-]{86}',
         debian_packages=("puma", "ruby-bundler", "ruby-railties", "ruby-sprockets-rails"),
     ),
+    App("react-router", "react-router-serve ./build/server/index.js", "login", "chunk form", build="npm run build"),
     App("socketio", "node server.js", actions="socketio", pages=("/socket.io/socket.io.min.js",), is_stateful=True),
     App(
         "streamlit", "streamlit run app.py --server.address $HOST --server.port $PORT --server.headless true",

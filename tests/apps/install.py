@@ -18,6 +18,7 @@ NPM_INSTALL = "npm install --no-audit --no-fund --include=dev"
 PRODUCTION = {
     "NODE_ENV": "production",
     "RAILS_ENV": "production",
+    "APP_KEY": "only-for-tests-!" * 2,
     **dict.fromkeys(("SECRET_KEY", "SECRET_KEY_BASE", "SESSION_SECRET"), "only for tests " * 5),
 }
 

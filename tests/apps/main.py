@@ -4,12 +4,15 @@
 # test: ci, slow; apps::same_django django
 # test: ci, slow; apps::same_express_vite express-vite
 # test: ci, slow; apps::same_socketio socketio
+# test: long; apps::same_astro astro
 # test: long; apps::same_express_session express-session
 # test: long; apps::same_fastapi fastapi
 # test: long; apps::same_flask flask
+# test: long; apps::same_laravel laravel
 # test: long; apps::same_next next
 # test: long; apps::same_php php
 # test: long; apps::same_rails rails
+# test: long; apps::same_react_router react-router
 # test: long; apps::same_streamlit streamlit
 # test: long; apps::same_sveltekit sveltekit
 # test: long; apps::same_ws ws
@@ -135,7 +138,7 @@ def regressions(host, visitors, expected):
         after = differences({"upgrade": unchanged}, {"upgrade": visitors.visit()})
         host.scale(1)
         host.rung.ctl("env", "unset", NAME, "GREETING")
-    after |= differences(expected, scenario(host, Visitors(host.app, visitors.address, visitors.browse)))
+    after |= differences(expected, scenario(host, Visitors(host.app, visitors.address, visitors.browse, has_tls=True)))
 
     def must_pass(stage, check, field):
         if check == "command" or check.startswith("stranger"):
@@ -153,7 +156,7 @@ def regressions(host, visitors, expected):
 def passes(app, earlier_binaries):
     with cluster(earlier_binaries or BIN, nodes=0) as rung, browser(app, address := f"{rung.network}.11") as browse:
         expected = run_alone(app, address, rung.folder / "alone", browse)
-        host, visitors = OnRung(app, address, rung), Visitors(app, address, browse)
+        host, visitors = OnRung(app, address, rung), Visitors(app, address, browse, has_tls=True)
         has_passed = False
         try:
             if earlier_binaries:

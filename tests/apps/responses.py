@@ -4,6 +4,7 @@ import contextlib
 import gzip
 import http.client
 import re
+import ssl
 import time
 from email.utils import parsedate_to_datetime
 from typing import NamedTuple
@@ -11,6 +12,7 @@ from typing import NamedTuple
 from catalog import DOMAIN, PORT
 
 TIMEOUT_SECONDS = 120
+TLS_PORT = 8443
 PROXY_COOKIES = ("rung_instance=", "rung_visit=")
 IGNORED_HEADERS = {
     # A proxy's own, and the names of the server. PHP's server also sends `Host`.
@@ -30,14 +32,25 @@ class Response(NamedTuple):
 
 
 class Client:
-    def __init__(self, address):
-        self.address, self.cookies = address, {}
+    def __init__(self, address, is_secure=False):
+        self.address, self.is_secure, self.cookies = address, is_secure, {}
+        # A secure client acts as if it had reached port 443.
+        self.host = DOMAIN if is_secure else f"{DOMAIN}:{PORT}"
+        self.origin = f"{'https' if is_secure else 'http'}://{self.host}"
+
+    def connect(self):
+        if not self.is_secure:
+            return http.client.HTTPConnection(self.address, PORT, timeout=TIMEOUT_SECONDS)
+        # The node's certificate is self-signed.
+        context = ssl.create_default_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return http.client.HTTPSConnection(self.address, TLS_PORT, timeout=TIMEOUT_SECONDS, context=context)
 
     def request(self, path, method="GET", body=None, headers=None):
-        headers = {"Host": f"{DOMAIN}:{PORT}", "Accept": "text/html,*/*", "Accept-Encoding": "gzip"} | (headers or {})
+        headers = {"Host": self.host, "Accept": "text/html,*/*", "Accept-Encoding": "gzip"} | (headers or {})
         if self.cookies:
             headers["Cookie"] = "; ".join(self.cookies.values())
-        with contextlib.closing(http.client.HTTPConnection(self.address, PORT, timeout=TIMEOUT_SECONDS)) as connection:
+        with contextlib.closing(self.connect()) as connection:
             connection.request(method, path, body, headers)
             with connection.getresponse() as response:
                 is_stream = response.headers.get_content_type() == "text/event-stream"

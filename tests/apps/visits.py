@@ -50,9 +50,20 @@ def multipart(parts):
     return body + b"--part-boundary--\r\n", {"Content-Type": "multipart/form-data; boundary=part-boundary"}
 
 
+def filled_form(page, client):
+    """The body and headers with which a client submits the login form of a page."""
+    hidden = re.findall(r'type="hidden" name="([^"]+)"(?: value="([^"]*)")?', page)
+    fields = {name: html.unescape(value) for name, value in hidden} | {"name": "Ada"}
+    if "multipart/form-data" in page:
+        body, headers = multipart({f'name="{name}"': value.encode() for name, value in fields.items()})
+    else:
+        body, headers = urlencode(fields), {"Content-Type": "application/x-www-form-urlencoded"}
+    return body, headers | {"Origin": client.origin}
+
+
 class Visitors:
-    def __init__(self, app, address, browse):
-        self.app, self.address, self.browse = app, address, browse
+    def __init__(self, app, address, browse, has_tls=False):
+        self.app, self.address, self.browse, self.has_tls = app, address, browse, has_tls
         self.member, self.count, self.seen = None, 0, {}
         browse("reset")
 
@@ -102,15 +113,14 @@ class Visitors:
             self.get("returning member", "/members", self.member)
         self.member = Client(self.address)
         page = self.send("login page", self.member, "/login").body
-        hidden = re.findall(r'type="hidden" name="([^"]+)"(?: value="([^"]*)")?', page)
-        fields = {name: html.unescape(value) for name, value in hidden} | {"name": "Ada"}
-        if "multipart/form-data" in page:
-            body, headers = multipart({f'name="{name}"': value.encode() for name, value in fields.items()})
-        else:
-            body, headers = urlencode(fields), {"Content-Type": "application/x-www-form-urlencoded"}
-        self.send("login form", self.member, "/login", "POST", body, headers | {"Origin": ORIGIN})
+        self.send("login form", self.member, "/login", "POST", *filled_form(page, self.member))
         self.get("member", "/members", self.member)
         self.get("stranger", "/members")
+        # Behind the load balancer's TLS, the form must do what it does alone without TLS.
+        client = Client(self.address, is_secure=self.has_tls)
+        response = client.request("/login", "POST", *filled_form(client.request("/login").body, client))
+        self.record("login form over HTTPS", {"status": str(response.status)})
+        self.record("member over HTTPS", {"status": str(client.request("/members").status)})
 
     def guarded_file(self):
         self.get("member's file", "/members/report.txt", self.member)

@@ -1,0 +1,2 @@
+<?php
+return ['default' => 'sync', 'failed' => ['driver' => 'null'], 'connections' => ['sync' => ['driver' => 'sync']]];

@@ -1,0 +1,12 @@
+<?php
+return [
+    'driver' => env('SESSION_DRIVER', 'file'),
+    'files' => storage_path('framework/sessions'),
+    'lifetime' => 120,
+    'expire_on_close' => false,
+    'lottery' => [2, 100],
+    'cookie' => 'seeds',
+    'path' => '/',
+    'domain' => null,
+    'secure' => false,
+];

@@ -1,0 +1,1 @@
+export default "Details of edition-1";

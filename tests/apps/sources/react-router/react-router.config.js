@@ -1,0 +1,2 @@
+// The change that `ctl init` prints.
+export default { allowedActionOrigins: ["seeds.test"] };
