@@ -89,6 +89,7 @@ install_tools() {
     have unbound || [ -x /usr/sbin/unbound ] || missing+=(unbound)
     # An authority that gives certificates.
     have pebble || missing+=(pebble)
+    have haproxy || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)
     # For the example in Python, which Rung starts as another user.
     /usr/bin/python3 -c 'import psycopg' 2>/dev/null || missing+=(python3-psycopg)
     # Debian's python3 comes without.
@@ -100,7 +101,6 @@ install_tools() {
         have iptables || missing+=(iptables)
         if [ -n "${RUNG_TEST_LONG:-}" ]; then
             have keepalived || missing+=(keepalived)
-            have haproxy || missing+=(haproxy)
         fi
     fi
     install_packages "${missing[@]}"

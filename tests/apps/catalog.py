@@ -53,7 +53,9 @@ APPS = [
         uploads="uploads", has_maintenance_mode=True,
     ),
     App(
-        "laravel", NGINX_PHP, "login", random=r'(?<=value=")\w{40}', uploads="storage/framework/sessions",
+        "laravel", NGINX_PHP, "login", uploads="storage/framework/sessions",
+        # Laravel derives a cookie's age from its expiry, so it can be a second shorter.
+        random=r'(?<=value=")\w{40}|(?<=Max-Age=)(7199|7200)',
         debian_packages=("nginx", "php-fpm", "php-laravel-framework", "php-pgsql"),
     ),
     App(

@@ -1,6 +1,5 @@
 <?php
-// Debian's package, so that the test needs no Composer registry.
-require '/usr/share/php/Illuminate/autoload.php';
+require_once __DIR__ . '/../vendor/autoload.php';
 
 class HttpKernel extends Illuminate\Foundation\Http\Kernel
 {

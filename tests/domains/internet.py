@@ -27,6 +27,18 @@ CONFIG = f"""server:
     local-zone: "." static
     local-zone: "silent.test." deny
 """
+# Pebble 2.4 deadlocks when it creates an order beside other requests, so it gets one at a time.
+PROXY = """defaults
+    mode http
+    timeout connect 5s
+    timeout client 1m
+    timeout server 1m
+    timeout queue 1m
+listen ca
+    bind 127.0.0.1:14000 ssl crt ca.pem
+    http-reuse always
+    server pebble 127.0.0.1:14001 ssl verify none maxconn 1
+"""
 
 
 def isolate() -> None:
@@ -49,10 +61,13 @@ class Internet:
         key = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt -subj /CN=ca"
         names = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:false"
         subprocess.run(["openssl", *key.split(), *names.split()], cwd=folder, check=True, capture_output=True)
-        addresses = {"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000"}
+        addresses = {"listenAddress": "127.0.0.1:14001", "managementListenAddress": "127.0.0.1:15000"}
         settings = {"certificate": "ca.crt", "privateKey": "ca.key", "httpPort": 8080, "tlsPort": 1}
         (folder / "pebble.json").write_text(json.dumps({"pebble": addresses | settings}))
         self.spawn("env", "PEBBLE_VA_NOSLEEP=1", "pebble", "-config", "pebble.json", "-dnsserver", f"{RESOLVER}:53")
+        (folder / "ca.pem").write_text((folder / "ca.crt").read_text() + (folder / "ca.key").read_text())
+        (folder / "haproxy.cfg").write_text(PROXY)
+        self.spawn("/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg")
         wait_for("the CA", self.root)
         self.tls = ssl.create_default_context(cadata=self.root())
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT

@@ -5,8 +5,8 @@
 import os
 import unittest
 
-from customer_domains import add, internet, isolate, listed
 from harness import BIN, CtlError, cluster, wait_for
+from internet import add, internet, isolate, listed
 
 
 class Domains(unittest.TestCase):
