@@ -393,7 +393,12 @@ impl Group {
     /// it grants votes at once, and with `stands` it asks for them. A majority that
     /// still hears the leader keeps it, so a hint that is wrong costs a question.
     pub fn suspect_leader(&self, leader: NodeId, stands: bool) -> BoxFuture<'_, ()> {
+        /// A hint arrives shortly before the promise ends, and the next one only after this time.
+        const MAX_PROMISE_WAIT: Duration = Duration::from_millis(25);
         Box::pin(async move {
+            if stands {
+                self.0.log.promise().wait_for_end(MAX_PROMISE_WAIT).await;
+            }
             let vote = {
                 let metrics = self.0.raft.metrics();
                 let metrics = metrics.borrow_watched();

@@ -86,6 +86,15 @@ impl Promise {
         self.0.lock().current.is_some_and(|(_, until)| until > Instant::now())
     }
 
+    /// Waits for the end of the promise, unless that takes longer than `max`.
+    pub(crate) async fn wait_for_end(&self, max: std::time::Duration) {
+        let until = self.0.lock().current.map(|(_, until)| until);
+        let now = Instant::now();
+        if let Some(until) = until.filter(|it| (now..now + max).contains(it)) {
+            sleep_until(until).await;
+        }
+    }
+
     /// Waits until the replica may vote in `term`.
     pub(crate) async fn wait_to_vote(&self, term: u64) {
         let current = {
