@@ -150,10 +150,9 @@ pub async fn follow(
     let mut watch = Watch::new(screen, client, id);
     match watch.wait(first, deadline).await? {
         Some(mut operation) => {
-            if let Some(failure) =
-                operation.failure.as_mut().filter(|_| watch.has_shown_failure && !screen.is_json())
-            {
-                failure.why = "see its output above".to_owned();
+            if let Some(failure) = operation.failure.as_mut().filter(|_| !screen.is_json()) {
+                let is_new = |line: &&str| !watch.shown.contains(&clean(line.trim()));
+                failure.why = Vec::from_iter(failure.why.lines().filter(is_new)).join("\n");
             }
             finish(screen, &operation)
         }

@@ -1,5 +1,6 @@
 //! Streams the output of a build, release command or cron job to standard error.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -18,11 +19,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer lines are split.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 
+/// More than the failure of a run quotes.
+const MAX_LAST_LINES: usize = 100;
+
 /// The output of one run. Failures to get it are never errors. Dropping it stops the output.
 pub struct RunOutput {
     pub run: InstanceId,
     step_finished: watch::Sender<bool>,
-    task: JoinSet<bool>,
+    task: JoinSet<VecDeque<String>>,
 }
 
 impl RunOutput {
@@ -33,16 +37,20 @@ impl RunOutput {
     pub fn stream(client: Client, run: InstanceId) -> Self {
         let mut output = Self::skip(run);
         let step_finished = output.step_finished.subscribe();
-        let mut reader = Reader { client, run, step_finished, has_printed: false };
-        output.task.spawn(async move { reader.read().await && reader.has_printed });
+        let mut reader =
+            Reader { client, run, step_finished, has_printed: false, last_lines: VecDeque::new() };
+        output.task.spawn(async move {
+            reader.read().await;
+            reader.last_lines
+        });
         output
     }
 
-    /// Waits for the rest of the output, after the run's step has finished. Returns whether
-    /// this call has seen all of it printed.
-    pub async fn finish(&mut self) -> bool {
+    /// Waits for the rest of the output, after the run's step has finished. The first call
+    /// returns the last lines that were printed.
+    pub async fn finish(&mut self) -> VecDeque<String> {
         self.step_finished.send_replace(true);
-        matches!(self.task.join_next().await, Some(Ok(true)))
+        self.task.join_next().await.and_then(Result::ok).unwrap_or_default()
     }
 }
 
@@ -51,30 +59,35 @@ struct Reader {
     run: InstanceId,
     step_finished: watch::Receiver<bool>,
     has_printed: bool,
+    last_lines: VecDeque<String>,
 }
 
 impl Reader {
-    /// Returns whether the output was read to the end of a process that has exited.
-    async fn read(&mut self) -> bool {
+    fn show(&mut self, text: &str) {
+        print(text);
+        self.last_lines
+            .extend(text.lines().map(|it| it.trim_start_matches([' ', '|']).trim_end().to_owned()));
+        self.last_lines.drain(..self.last_lines.len().saturating_sub(MAX_LAST_LINES));
+    }
+
+    async fn read(&mut self) {
         loop {
             let is_last_attempt = *self.step_finished.borrow();
             let mut streams = [Lines::default(), Lines::default()];
             let result = self.attach(&mut streams).await;
-            streams.iter_mut().for_each(|lines| print(&lines.flush()));
+            streams.iter_mut().for_each(|lines| self.show(&lines.flush()));
             match result {
                 // A run that has not started may have left this node for another one.
                 Some(Ok(RunOutcome::Canceled | RunOutcome::Lost)) if !self.has_printed => {}
-                Some(Ok(outcome)) => return matches!(outcome, RunOutcome::Exited { .. }),
-                None => return false,
+                Some(Ok(_)) | None => return,
                 Some(Err(failure)) if !attach::may_retry(&failure) => {
                     let why = clean(&failure.what);
-                    print(&format!("    (the output is not available: {why})\n"));
-                    return false;
+                    return print(&format!("    (the output is not available: {why})\n"));
                 }
                 Some(Err(_)) => {}
             }
             if is_last_attempt {
-                return false;
+                return;
             }
             let finished = self.step_finished.wait_for(|it| *it);
             let _ = tokio::time::timeout(RETRY_INTERVAL, finished).await;
@@ -102,7 +115,7 @@ impl Reader {
                 print("    (reconnected; recent output is repeated)\n");
             }
             self.has_printed = true;
-            print(&streams[stream].push(&bytes));
+            self.show(&streams[stream].push(&bytes));
         }
     }
 }

@@ -36,8 +36,8 @@ pub struct Watch<'a> {
     /// Whether the current step has a run.
     in_run: watch::Sender<bool>,
     is_quiet: bool,
-    /// Whether the output of the run that has failed was printed.
-    pub has_shown_failure: bool,
+    /// The last lines of output that were printed.
+    pub shown: Vec<String>,
     pub last: Option<Operation>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Watch<'a> {
             outputs,
             in_run,
             is_quiet: false,
-            has_shown_failure: false,
+            shown: Vec::new(),
             last: None,
         }
     }
@@ -123,7 +123,7 @@ impl<'a> Watch<'a> {
                 self.outputs.insert(at, output);
             }
             if let Some(output) = self.outputs.get_mut(&at).filter(|_| !is_active(step)) {
-                self.has_shown_failure |= output.finish().await && step.state == StepState::Failed;
+                self.shown.extend(output.finish().await);
             }
             if let Some(line) = self.progress.line(at, step, style) {
                 self.screen.note(&line);

@@ -17,7 +17,7 @@ class Environments(unittest.TestCase):
     def setUpClass(cls):
         cls.rung = cls.enterClassContext(cluster(BIN, nodes=0))
         cls.port = f"{cls.rung.network}.11:7443"
-        cls.node = cls.rung.add_node("--admin", cls.port)
+        cls.node = cls.rung.add_node("--admin", cls.port, "--slow-statement", "1ms")
         wait_for("the roles", cls.rung.is_settled)
 
     def write(self, name, files):
@@ -80,7 +80,7 @@ class Environments(unittest.TestCase):
         self.ctl(plain, "db", "create", "crm-pr-1", "--engine", "embedded")
         self.ctl(plain, "db", "restore", "crm-pr-1", backup, "--replace")
         for database in "crm", "crm-pr-1":
-            self.rung.ctl("db", "shell", database, "--", "-c", "SELECT pg_sleep(1.1)")
+            self.rung.ctl("db", "shell", database, "--", "-c", "SELECT sum(x) FROM generate_series(1, 200000) x")
         top = self.ctl(plain, "db", "top", "-o", "json")
         self.assertTrue('"crm-pr-1"' in top and '"crm"' not in top, top)
         dump = self.write("dump", {"dump": "PGDMP and more of a dump"}) + "/dump"

@@ -45,7 +45,10 @@ fn add_on(add_on: &Value, config: &mut Config) {
             if !alias.ends_with("_DATABASE") {
                 config.refer(&format!("{alias}_URL"), &format!("{alias}_DATABASE_URL"), None);
             }
-            config.sections.push(format!("[db.{name}]\nengine = \"postgres\""));
+            config.sections.push(format!(
+                "# Provides {}_DATABASE_URL.\n[db.{name}]\nengine = \"postgres\"",
+                name.to_ascii_uppercase()
+            ));
         }
         ("heroku-redis", None) => config.redis = true,
         ("cloudamqp", None) => {
