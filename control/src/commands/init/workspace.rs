@@ -7,20 +7,39 @@ use rung_bundle::build::{Folder, Source};
 use serde_json::Value;
 
 use super::config::{Build, Config};
-use super::project::{Project, is_plain, split};
+use super::project::{Pattern, Project, find, is_plain, split};
 
 const MAX_PACKAGES: usize = 500;
 const MAX_DEPTH: usize = 3;
 
-fn is_workspace(source: &dyn Source) -> bool {
+/// The patterns for the directories of its packages. Empty unless it is a workspace.
+fn patterns(source: &dyn Source) -> Vec<String> {
     let package = source.json("package.json").ok().flatten().unwrap_or_default();
     let pnpm = source.text("pnpm-workspace.yaml").ok().flatten().unwrap_or_default();
-    !package["workspaces"].is_null() || pnpm.contains("packages:")
+    let listed = find(r"(?s)^packages:(.*?)(?:^\w|\z)", &pnpm).unwrap_or_default();
+    let text =
+        format!("{} {listed}", package.get("workspaces").map(Value::to_string).unwrap_or_default());
+    Pattern::new(r"(?:^|[^!\w./*-])(?:\./)?([\w*][\w./*-]*)")
+        .all(&text)
+        .map(str::to_owned)
+        .collect()
+}
+
+fn is_member(dir: &str, patterns: &[String]) -> bool {
+    patterns.iter().any(|it| {
+        it.split_once('*')
+            .map_or(dir == it.trim_end_matches('/'), |(prefix, _)| dir.starts_with(prefix))
+    })
 }
 
 /// The directories and manifests of its packages.
 fn packages<'a>(top: &'a Project) -> Vec<(&'a str, Value)> {
-    let paths = top.paths(r"/package\.json$").into_iter().take(MAX_PACKAGES);
+    let patterns = patterns(top.source);
+    let paths = top
+        .paths(r"/package\.json$")
+        .into_iter()
+        .filter(|it| is_member(split(it).0, &patterns))
+        .take(MAX_PACKAGES);
     paths.filter_map(|path| Some((split(path).0, top.source.json(path).ok()??))).collect()
 }
 
@@ -30,7 +49,7 @@ pub fn services<'a>(top: &'a Project) -> Vec<&'a str> {
         |it: &Value| ["start", "preview"].iter().any(|name| it["scripts"][name].is_string());
     let is_app = top.has("Procfile")
         || top.source.json("package.json").is_ok_and(|it| it.as_ref().is_some_and(starts));
-    let packages = if is_workspace(top.source) && !is_app { packages(top) } else { Vec::new() };
+    let packages = if is_app { Vec::new() } else { packages(top) };
     packages.into_iter().filter(|it| starts(&it.1)).map(|it| it.0).collect()
 }
 
@@ -38,9 +57,13 @@ pub fn services<'a>(top: &'a Project) -> Vec<&'a str> {
 pub fn configure(folder: &Path, config: &mut Config) -> Option<()> {
     let mut parents = folder.ancestors().skip(1).take(MAX_DEPTH);
     let root = parents
-        .find(|it| is_workspace(&Folder(it)))
+        .find(|it| !patterns(&Folder(it)).is_empty())
         .filter(|_| folder.join("package.json").is_file())?;
-    let dir = folder.strip_prefix(root).ok()?.to_str().filter(|it| is_plain(it))?;
+    let dir = folder
+        .strip_prefix(root)
+        .ok()?
+        .to_str()
+        .filter(|it| is_plain(it) && is_member(it, &patterns(&Folder(root))))?;
     let (source, up) = (Folder(root), vec![".."; dir.split('/').count()].join("/"));
     let top = Project::read(root, &source).ok()?;
     if !top.source.json("package.json").ok()??["scripts"]["build"].is_string() {
