@@ -94,10 +94,7 @@ impl State {
             let contact = self.peers.get(id).filter(|_| policy.candidates.contains(id))?;
             let is_usable = contact.round_trip < Some(NEARBY) && now < contact.sent_at + timeout;
             let it = &contact.replication;
-            // One overdue commit must not put a follower first that is always slower.
-            let is_slower = it.append_time > Some(MIN_OVERDUE.max(3 * self.min_append_time()));
-            let slowness = (is_slower, is_recent(it.slow_at));
-            is_usable.then(|| (slowness, !is_recent(it.read_at), it.slow_at, *id))
+            is_usable.then(|| (is_recent(it.slow_at), !is_recent(it.read_at), it.slow_at, *id))
         };
         let voters = policy.voters.as_ref().filter(|it| it.contains(&node));
         let (Some(voters), Some(own @ (_, true, ..))) = (voters, rank(&node)) else { return false };
