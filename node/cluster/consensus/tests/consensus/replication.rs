@@ -14,6 +14,14 @@ async fn three_nodes_agree_and_every_one_of_them_reads_the_last_write() {
     let cluster = Cluster::start(3);
     let groups = cluster.create(&quick(1), &[1, 2, 3]).await;
     leader(&groups).await;
+    // A quorum does not include every follower.
+    for (group, _) in &groups {
+        let mut status = group.status().clone();
+        tokio::time::timeout(PATIENCE, status.wait_for(|it| it.leader.is_some()))
+            .await
+            .unwrap()
+            .unwrap();
+    }
     let mut wanted = Vec::new();
     for number in 0..50_u32 {
         let payload = Bytes::copy_from_slice(&number.to_be_bytes());

@@ -84,7 +84,7 @@ fn only_a_served_certificate_whose_renewal_is_overdue_is_expiring() {
     let mut install = |domain: &str, lifetime: u64, left: u64| {
         let until_ms = START_MS + left * DAY_MS;
         let (names, from_ms) = (vec![domain.to_owned()], until_ms - lifetime * DAY_MS);
-        let issued = Some(IssuedCertificate { names, chain: String::new(), from_ms, until_ms });
+        let issued = Some(IssuedCertificate { names, chain: "PEM".to_owned(), from_ms, until_ms });
         let record = CertificateRecord { issued, ..CertificateRecord::default() };
         world.machine.state.certificates.insert(domain.to_owned(), record);
         world.after(65)
