@@ -257,6 +257,18 @@ async function appWithoutInstancesIsNotHealthy({ admin: tab }) {
   ctl("scale", "web", "2");
 }
 
+async function missingReplicaIsNotHealthy({ admin: tab }) {
+  assert.equal(status().db[0].want, 2);
+  // Two nodes would lose their quorum with a replica, so the response omits one instead.
+  await tab.page.route("**/api/v1/status", async (route) => {
+    const json = status();
+    json.db[0].replicas = [];
+    await route.fulfill({ json });
+  });
+  await tab.visit("databases/shop", /^1 of 2 replicas$/);
+  await tab.page.unrouteAll({ behavior: "wait" });
+}
+
 async function lossesAreReported({ admin: tab, relay }) {
   await tab.visit("");
   process.kill(Number(N2_PID), "SIGKILL");
@@ -265,7 +277,6 @@ async function lossesAreReported({ admin: tab, relay }) {
   await tab.visit("nodes/n2", "cannot reach this node");
   await tab.page.getByRole("row", { name: /^shop 0 \w+ lost$/ }).waitFor();
   assert.equal(await tab.page.locator(".page .badge.good").count(), 0);
-  await tab.visit("databases/shop", /^(1 of 2 replicas|no primary)$/);
   await tab.visit("");
   tab.check();
   relay.kill();
@@ -288,6 +299,7 @@ const STEPS = [
   graphsFitAYoungCluster,
   promoteAndPlanDrain,
   appWithoutInstancesIsNotHealthy,
+  missingReplicaIsNotHealthy,
   lossesAreReported,
 ];
 
