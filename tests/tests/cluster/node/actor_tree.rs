@@ -68,6 +68,7 @@ fn the_documented_tree_matches_a_running_node() {
         cluster.ctl(&["db", "archive", database, "--to", &path(database)]).expect(0);
     }
     cluster.ctl(&["backup", "setup", &path("target"), "--key-out", &path("key")]).expect(0);
+    cluster.ctl(&["log-drain", "add", "vendor", "--otlp", &format!("http://{ip}:9")]).expect(0);
 
     let documented = documented();
     let mut unseen = documented.clone();
