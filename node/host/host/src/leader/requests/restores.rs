@@ -102,9 +102,11 @@ impl LeaderRequests {
         roles.sort_unstable();
         roles.dedup();
         let (state, none) = (self.control.state(), Environment::new());
-        // Older voters cannot derive an earlier password.
-        let earlier =
-            if state.format < SharedStores::FORMAT { &none } else { &request.passwords.0 };
+        // Older voters cannot derive an earlier password, and the stores that a removed app has left
+        // get new ones.
+        let is_renewed = state.format < SharedStores::FORMAT
+            || restore.app.is_some() && !orphaned_roles(&state, &restore.name).is_empty();
+        let earlier = if is_renewed { &none } else { &request.passwords.0 };
         let verifier = |role, owner: &str| {
             let name = bindings::credential_name(role, owner);
             let existing = passwords::verifier(&state, role, owner).map(str::to_owned);
