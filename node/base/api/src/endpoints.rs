@@ -42,6 +42,24 @@ pub enum Need {
     Local,
 }
 
+/// The parts of a response that quote apps, which the operator port masks or withholds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Redaction {
+    /// It quotes nothing, or everyone with the endpoint's right may read all of it.
+    Plain,
+    Status,
+    Top,
+    /// Limited to the databases of the operator's apps.
+    DatabaseTop,
+    Operation,
+    Operations,
+    Findings,
+    CronJobs,
+    Runs,
+    LogLine,
+    LogRecord,
+}
+
 /// How long a client waits, and what a lost response means.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
@@ -61,6 +79,7 @@ pub struct Route {
     /// one or more. `databases` is an alias of `roles/db`.
     pub path: &'static str,
     pub need: Need,
+    pub redaction: Redaction,
     pub effect: Effect,
     /// The entry for the audit log, with `{}` for the subject. The leader checks the token again
     /// before it writes the entry. Changes have their own check and entry.

@@ -19,6 +19,10 @@ pub struct Finding {
     /// What was checked, for example `clock` or `disk`.
     pub check: String,
     pub message: String,
+    /// The end of `message` if that quotes the output or the statements of `app`, which not every
+    /// operator may read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
     #[serde(default)]
     pub next: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -36,7 +40,25 @@ pub struct Finding {
 impl Finding {
     pub fn new(severity: Severity, check: &str, message: String, next: &str) -> Self {
         let (check, next) = (check.to_owned(), next.to_owned());
-        Self { severity, check, message, next, app: None, store: None, node: None, failing: false }
+        let (output, app, store, node) = (None, None, None, None);
+        Self { severity, check, message, output, next, app, store, node, failing: false }
+    }
+
+    /// Appends text that an app has produced to the message, unless it is empty.
+    #[must_use]
+    pub fn quoting(self, separator: &str, output: &str) -> Self {
+        if output.is_empty() {
+            return self;
+        }
+        let message = format!("{}{separator}{output}", self.message);
+        Self { message, output: Some(output.to_owned()), ..self }
+    }
+
+    /// Replaces the quoted output. A message that does not end with it is dropped too.
+    pub fn replace_output(&mut self, new: String) {
+        let own = self.output.as_ref().and_then(|it| self.message.strip_suffix(it));
+        self.message = format!("{}{new}", own.unwrap_or_default());
+        self.output = Some(new);
     }
 
     #[must_use]

@@ -88,7 +88,7 @@ pub fn redact_status(status: &mut Status) {
         let subject = failure.store.as_ref().or(failure.app.as_ref()).or(failure.node.as_ref());
         let subject = subject.map_or("the cluster", String::as_str);
         failure.message = format!("the check `{}` fails for {subject}", failure.check);
-        "`ctl doctor`".clone_into(&mut failure.next);
+        (failure.output, failure.next) = (None, "`ctl doctor`".to_owned());
     }
 }
 

@@ -56,12 +56,11 @@ pub fn outages(state: &State, view: &View) -> Vec<Finding> {
     for (subject, verdict) in processes::evaluate(state, view) {
         let Verdict::Breached(breach) = verdict else { continue };
         if breach.extra_delay_ms == 0 || fires(AlertRule::ProcessDown, &subject) {
-            let (mut message, app) = (breach.summary, breach.app.unwrap_or_default());
-            // The admin API redacts what follows the first colon.
-            message.extend(breach.last_error.map(|error| format!(": {error}")));
+            let (app, error) =
+                (breach.app.unwrap_or_default(), breach.last_error.unwrap_or_default());
             let next = format!("see `ctl logs {app}`; after the repair, `ctl restart {app}`");
-            findings
-                .push(Finding::new(Severity::Problem, "processes", message, &next).of_app(&app));
+            let finding = Finding::new(Severity::Problem, "processes", breach.summary, &next);
+            findings.push(finding.of_app(&app).quoting(": ", &error));
         }
     }
     let roles = Role::ALL.into_iter().filter(|role| fires(AlertRule::RoleDown, role.name()));

@@ -130,7 +130,8 @@ impl Launch {
         let (family, mut child) = self.start(command, None, port).await?;
         let captures = capture(&self.shared, &mut child, &self.spec, &self.log, &self.last);
         let ended = timeout(TEST, child.wait()).await;
-        let oom = self.report_oom_kills(&family).await.map(|warning| format!("{warning}; "));
+        let oom =
+            self.report_oom_kills(&family).await.map(|warning| warning + warnings::BEFORE_EXIT);
         family.signal(Signal::KILL);
         family.gone().await;
         let _ = timeout(LAST_WORDS, join_all(captures)).await;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rung_api::endpoints::{self as api, Endpoint, Route};
+use rung_api::endpoints::{Redaction, Route};
 use rung_api::{
     AppRun, CronJob, Finding, LogMatch, LogRecord, Operation, Operator, OperatorRole, Status, Top,
 };
@@ -26,28 +26,13 @@ use crate::server::Shared;
 const OTHER_APP: &str = "[output withheld: the token is not for this app]";
 const UNAVAILABLE: &str = "[output withheld: no voter returned the secrets to mask]";
 
-/// The responses that quote output.
-#[derive(Clone, Copy)]
-enum Body {
-    Status,
-    Top,
-    Operations,
-    DatabaseTop,
-    Operation,
-    Findings,
-    CronJobs,
-    Runs,
-    LogLine,
-    LogRecord,
-}
-
 /// The fields of a response that quote output, each with its app.
 type Quotes<'a> = Vec<(String, &'a mut String)>;
 
 pub(super) struct Redactor {
     backend: Arc<dyn RemoteBackend>,
     operator: Operator,
-    body: Body,
+    redaction: Redaction,
     /// The app in the request's path or query.
     app: Option<String>,
 }
@@ -61,23 +46,13 @@ impl Redactor {
         subject: Option<&str>,
         query: Option<&str>,
     ) -> Option<Self> {
-        let body = match *route {
-            _ if operator.grant.role == OperatorRole::Admin => return None,
-            api::GetStatus::ROUTE => Body::Status,
-            api::GetTop::ROUTE => Body::Top,
-            api::GetDatabaseTop::ROUTE => Body::DatabaseTop,
-            api::ListOperations::ROUTE => Body::Operations,
-            api::GetOperation::ROUTE => Body::Operation,
-            api::ListFindings::ROUTE | api::CheckUnsavedFiles::ROUTE => Body::Findings,
-            api::ListCronJobs::ROUTE => Body::CronJobs,
-            api::ListRuns::ROUTE => Body::Runs,
-            api::ReadLogs::ROUTE => Body::LogLine,
-            api::SearchLogs::ROUTE => Body::LogRecord,
-            _ => return None,
-        };
+        let redaction = route.redaction;
+        if redaction == Redaction::Plain || operator.grant.role == OperatorRole::Admin {
+            return None;
+        }
         let in_query = || Query::parse(query?, LOG_PARAMETERS).ok()?.text("app");
         let app = subject.map(str::to_owned).or_else(in_query);
-        Some(Self { backend: Arc::clone(backend), operator: operator.clone(), body, app })
+        Some(Self { backend: Arc::clone(backend), operator: operator.clone(), redaction, app })
     }
 
     pub async fn redact(self, shared: &Shared, mut reply: Reply) -> Result<Reply, Failure> {
@@ -113,24 +88,25 @@ impl Redactor {
     }
 
     async fn document(&self, json: &[u8]) -> Result<Bytes, Failure> {
-        match self.body {
-            Body::Status => {
+        match self.redaction {
+            Redaction::Plain => Ok(Bytes::copy_from_slice(json)),
+            Redaction::Status => {
                 let mut status: Status = parse(json)?;
                 self.redact_findings(&mut status.failures).await;
                 self.rewrite(&respond::json_line(&status), Self::in_status).await
             }
-            Body::Top => self.rewrite(json, Self::in_top).await,
-            Body::Operation => self.rewrite(json, Self::in_operation).await,
-            Body::Operations => self.rewrite_list(json, Self::in_operation).await,
-            Body::CronJobs => self.rewrite_list(json, Self::in_cron_job).await,
-            Body::Runs => self.rewrite_list(json, Self::in_run).await,
-            Body::LogLine => self.rewrite(json, Self::in_log_line).await,
-            Body::LogRecord => self.rewrite(json, Self::in_log_record).await,
-            Body::DatabaseTop => {
+            Redaction::Top => self.rewrite(json, Self::in_top).await,
+            Redaction::Operation => self.rewrite(json, Self::in_operation).await,
+            Redaction::Operations => self.rewrite_list(json, Self::in_operation).await,
+            Redaction::CronJobs => self.rewrite_list(json, Self::in_cron_job).await,
+            Redaction::Runs => self.rewrite_list(json, Self::in_run).await,
+            Redaction::LogLine => self.rewrite(json, Self::in_log_line).await,
+            Redaction::LogRecord => self.rewrite(json, Self::in_log_record).await,
+            Redaction::DatabaseTop => {
                 let top = parse::<rung_api::DatabaseTop>(json)?;
                 Ok(respond::json_line(&top.only(|it| self.operator.grant.covers_app(it))).into())
             }
-            Body::Findings => {
+            Redaction::Findings => {
                 let mut findings: Vec<Finding> = parse(json)?;
                 self.redact_findings(&mut findings).await;
                 Ok(respond::json_line(&findings).into())
@@ -161,20 +137,11 @@ impl Redactor {
         .await
     }
 
-    /// These findings have the form "the PROCESS of APP ...: OUTPUT".
     async fn redact_findings(&self, findings: &mut [Finding]) {
         for finding in findings {
-            let (separator, app_position) = match finding.check.as_str() {
-                "cron" => (" in its last run: ", 5),
-                "processes" => (": ", 4),
-                "sessions" | "statements" | "policies" => (": ", 3),
-                "limits" if finding.message.starts_with("instance ") => ("; ", 3),
-                _ => continue,
-            };
-            if let Some((what, output)) = finding.message.split_once(separator) {
-                let app = what.split(' ').nth(app_position).unwrap_or_default();
-                let output = self.visible(app, output).await;
-                finding.message = format!("{what}{separator}{output}");
+            if let Some(output) = &finding.output {
+                let app = finding.app.as_deref().unwrap_or_default();
+                finding.replace_output(self.visible(app, output).await);
             }
         }
     }

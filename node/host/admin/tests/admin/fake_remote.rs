@@ -13,6 +13,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::fake::{Fake, serve};
 
+/// The only secret of every app.
+pub const SECRET: &str = "hunter2";
+
 pub struct FakeOperators {
     pub ca: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
@@ -111,7 +114,7 @@ impl RemoteBackend for FakeOperators {
     }
 
     fn mask_secrets<'a>(&'a self, _: &'a str, output: &'a str) -> Answer<'a, String> {
-        Box::pin(async move { Ok(output.to_owned()) })
+        Box::pin(async move { Ok(output.replace(SECRET, "[masked]")) })
     }
 
     fn client_address(&self, _: Role) -> Option<SocketAddr> {

@@ -8,6 +8,7 @@ mod fake;
 mod fake_remote;
 mod local;
 mod public;
+mod redaction;
 mod remote;
 mod rights;
 mod wire;

@@ -1,7 +1,4 @@
 //! What `ctl doctor` reports about blockers, long transactions, and slow or refused statements.
-//!
-//! Redaction for operators relies on the form of these messages: the fourth word is the database,
-//! and whatever its clients chose follows the first colon.
 
 use std::collections::BTreeSet;
 
@@ -66,11 +63,10 @@ fn unsupported(database: &str, top: &DatabaseTop, state: &State) -> Vec<Finding>
         top.unsupported.iter().filter(|it| it.database == database && it.at_ms >= since_ms);
     let findings = recent.filter(|it| reasons.insert(&it.reason)).map(|it| {
         let seconds = now_ms.saturating_sub(it.at_ms) / 1000;
-        let message = format!(
-            "a statement of {database} was refused by the embedded engine {seconds} s ago: {}, in {}",
-            it.reason, it.text
-        );
-        finding(Severity::Warning, "statements", message, &next).of_store(database)
+        let message =
+            format!("a statement of {database} was refused by the embedded engine {seconds} s ago");
+        let finding = finding(Severity::Warning, "statements", message, &next).of_store(database);
+        finding.quoting(": ", &format!("{}, in {}", it.reason, it.text))
     });
     findings.take(MAX_FINDINGS).collect()
 }
@@ -102,24 +98,26 @@ fn open_session(session: &SqlSession) -> Finding {
             format!("holds a lock that blocks {}, after {seconds} s", count(blocked, "session"))
         }
     };
-    let message = format!("session {pid} of {database} on {node} {what}: {}", quote(session));
+    let message = format!("session {pid} of {database} on {node} {what}");
     let next = format!("`ctl db terminate {database} {pid}` closes it and rolls it back");
-    let finding = finding(Severity::Warning, "sessions", message, &next);
+    let finding =
+        finding(Severity::Warning, "sessions", message, &next).quoting(": ", &quote(session));
     finding.of_store(database).on_node(node).failing_if(session.blocked > 0)
 }
 
 fn past_blocker(session: &SqlSession) -> Finding {
     let (database, seconds) = (&session.database, session.age_ms / 1000);
     let message = format!(
-        "a transaction of {database} held the write lock for {seconds} s and blocked {} in the last day: {}",
-        count(session.blocked, "writer"),
-        quote(session)
+        "a transaction of {database} held the write lock for {seconds} s and blocked {} in the last day",
+        count(session.blocked, "writer")
     );
     let next = format!(
         "the embedded engine has one writer; use shorter transactions, or run \
          `ctl db move-engine {database} --to postgres`"
     );
-    finding(Severity::Warning, "statements", message, &next).of_store(database)
+    finding(Severity::Warning, "statements", message, &next)
+        .of_store(database)
+        .quoting(": ", &quote(session))
 }
 
 fn slow_statements(database: &str, all: &[SlowStatement]) -> Option<Finding> {
@@ -128,10 +126,10 @@ fn slow_statements(database: &str, all: &[SlowStatement]) -> Option<Finding> {
         Vec::from_iter(all.iter().filter(|it| it.database == database && it.at_ms >= since_ms));
     let slowest = recent.iter().max_by(|a, b| a.took_ms.total_cmp(&b.took_ms))?;
     let message = format!(
-        "slow statements of {database} took up to {:.1} s in the last 5 minutes: {}",
-        slowest.took_ms / 1000.0,
-        slowest.text
+        "slow statements of {database} took up to {:.1} s in the last 5 minutes",
+        slowest.took_ms / 1000.0
     );
     let severity = if recent.len() < MANY_SLOW { Severity::Ok } else { Severity::Warning };
-    Some(finding(severity, "statements", message, "`ctl db top` lists them").of_store(database))
+    let finding = finding(severity, "statements", message, "`ctl db top` lists them");
+    Some(finding.of_store(database).quoting(": ", &slowest.text))
 }

@@ -132,11 +132,15 @@ impl Report {
         let tables = Some(roles::summary(&self.bypassed)).filter(|it| !it.is_empty())?;
         let message = format!(
             "the app of {database} sees all rows of the tables that it owns, and bypasses their \
-             row-level security policies: {tables}"
+             row-level security policies"
         );
         let next = "set `[db] login` in rung.toml to a role that does not own them, or run \
                     `ALTER TABLE ... FORCE ROW LEVEL SECURITY`";
-        Some(finding(Severity::Warning, "policies", message, next).of_store(database))
+        Some(
+            finding(Severity::Warning, "policies", message, next)
+                .of_store(database)
+                .quoting(": ", &tables),
+        )
     }
 }
 

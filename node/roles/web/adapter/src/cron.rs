@@ -33,8 +33,7 @@ fn finding(job: &CronJob) -> Option<Finding> {
     let failed = job.last.as_ref().map(|last| &last.result).filter(|it| !it.outcome.is_success());
     let (severity, what, next) = match failed {
         Some(result) => {
-            let cause = if result.detail.is_empty() { "" } else { ": " };
-            let what = format!("{} in its last run{cause}{}", result.outcome, result.detail);
+            let what = format!("{} in its last run", result.outcome);
             (
                 Severity::Problem,
                 what,
@@ -48,5 +47,6 @@ fn finding(job: &CronJob) -> Option<Finding> {
         None => return None,
     };
     let message = format!("the cron job {name} of {app} {what}");
-    Some(Finding::new(severity, "cron", message, &next).of_app(app))
+    let output = failed.map_or("", |result| &result.detail);
+    Some(Finding::new(severity, "cron", message, &next).of_app(app).quoting(": ", output))
 }

@@ -95,16 +95,15 @@ pub fn limit_findings(state: &State, view: &View) -> Vec<Finding> {
     for placed in state.instances.values().filter(|placed| view.is_up(placed.node)) {
         let status = view.instance(placed.node, placed.id);
         let problem = status.and_then(|status| status.problem.as_deref()).unwrap_or_default();
-        for warning in rung_web::limit_warnings(problem) {
+        for (warning, exit) in rung_web::limit_warnings(problem) {
             let (app, node) = (&placed.app, state.node_name(placed.node));
             let message = format!("instance {} of {app} on {node}: {warning}", placed.id);
             let next = match warning.starts_with(rung_proto::run::RunResult::NODE_OUT_OF_MEMORY) {
                 true => format!("make it use less memory, or add memory to {node}; see `ctl top`"),
                 false => format!("compare `ctl app show {app}` with the limits in its rung.toml"),
             };
-            findings.push(
-                finding(Severity::Warning, "limits", message, &next).of_app(app).on_node(&node),
-            );
+            let finding = finding(Severity::Warning, "limits", message, &next).quoting("; ", exit);
+            findings.push(finding.of_app(app).on_node(&node));
         }
     }
     findings

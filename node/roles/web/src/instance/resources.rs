@@ -103,7 +103,7 @@ impl Instance {
     pub(super) fn stop_sampling(&mut self, how: String, events: LimitEvents) -> String {
         (self.sample, self.resources.meter) = (None, None);
         match self.record(events) {
-            Some(warning) => format!("{warning}; {how}"),
+            Some(warning) => [warning, how].join(warnings::BEFORE_EXIT),
             None => how,
         }
     }

@@ -19,7 +19,7 @@ async fn offender(bench: &Bench, limits: &str) -> (InstanceStatus, SocketAddr) {
 async fn warning(bench: &Bench, text: &str) -> InstanceStatus {
     let has_warning = |status: &InstanceStatus| {
         let problem = status.problem.as_deref().unwrap_or_default();
-        rung_web::limit_warnings(problem).any(|line| line.contains(text))
+        rung_web::limit_warnings(problem).any(|(warning, _)| warning.contains(text))
     };
     let status = bench.until(text, |all| has_warning(&all[0])).await.remove(0);
     let log = bench.role.logs("app").unwrap();
