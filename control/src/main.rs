@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     let (words, manifest) = (Vec::from_iter(std::env::args_os()), Path::new(FILE_NAME));
     let (matches, app) = app_option::parse(&words, manifest).unwrap_or_else(|error| error.exit());
     let (mut screen, mut result) = run(&matches, app);
-    if result.as_ref().is_err_and(|trouble| app_option::is_ambiguous(&trouble.failure))
+    if result.as_ref().is_err_and(|trouble| rung_api::markers::is_ambiguous(&trouble.failure))
         && let Some((matches, app)) = app_option::infer(&words, manifest)
     {
         (screen, result) = run(&matches, Some(app));

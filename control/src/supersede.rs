@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use rung_api::endpoints::{GetOperation, ListOperations};
-use rung_api::{Change, ChangeAnswer, ChangeRequest, Operation, OperationState, StepState};
+use rung_api::{
+    Change, ChangeAnswer, ChangeRequest, Operation, OperationState, StepState, markers,
+};
 use rung_proto::{Code, Failure, OperationId};
 
 use crate::args::ChangeOptions;
@@ -19,7 +21,6 @@ const MAX_SUPERSEDED: usize = 3;
 const MAX_CANCEL_ATTEMPTS: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 const SUPERSEDED_KINDS: [&str; 4] = ["deploy", "rollback", "env", "restart"];
-const RELEASE_STEP: &str = "run the release command";
 
 /// Like [`mutation::run`], for a deploy or a rollback of `app`.
 ///
@@ -42,7 +43,7 @@ pub async fn run(
     }
     for _ in 0..MAX_SUPERSEDED {
         let earlier = match &answer {
-            Err(refusal) if refusal.code == Code::OperationRunning => named_operation(refusal),
+            Err(refusal) if refusal.code == Code::OperationRunning => markers::blocker(refusal),
             // These two are relative to the current release, which a running deploy will replace.
             Ok(ChangeAnswer::Nothing { .. }) => running_deploy(client, app).await?,
             Err(refusal) if refusal.code == Code::Precondition && undoes_last_deploy => {
@@ -64,14 +65,9 @@ pub async fn run(
     mutation::conclude(screen, client, answer?, deadline).await
 }
 
-/// The ID in "operation 12 is changing the same thing".
-fn named_operation(refusal: &Failure) -> Option<OperationId> {
-    refusal.what.strip_prefix("operation ")?.split(' ').next()?.parse().ok()
-}
-
 async fn running_deploy(client: &Client, app: &str) -> Result<Option<OperationId>, Failure> {
     let operations = client.fetch(ListOperations).await?;
-    let prefix = format!("deploy {app} ");
+    let prefix = markers::deploy_of(app);
     let mut running = operations.iter().filter(|it| !it.state.is_finished());
     Ok(running.find(|it| it.kind == "deploy" && it.summary.starts_with(&prefix)).map(|it| it.id))
 }
@@ -126,7 +122,7 @@ async fn wait(
 }
 
 fn release_step(operation: &Operation) -> Option<StepState> {
-    operation.steps.iter().find(|step| step.name == RELEASE_STEP).map(|step| step.state)
+    operation.steps.iter().find(|step| step.name == markers::RELEASE_STEP).map(|step| step.state)
 }
 
 fn release_is_running(operation: &Operation) -> Failure {

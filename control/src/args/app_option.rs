@@ -191,12 +191,6 @@ pub fn infer(words: &[OsString], manifest: &Path) -> Option<(ArgMatches, String)
     (has_app && !is_named && is_safe(command, matches)).then_some((all, app))
 }
 
-/// Whether a command with an optional app changed nothing because several apps would fit.
-pub fn is_ambiguous(failure: &Failure) -> bool {
-    let texts = ["there is more than one app", "there are several databases", "several apps have"];
-    failure.code == Code::Usage && texts.iter().any(|text| failure.what.starts_with(text))
-}
-
 /// The `name` in a manifest. The rest is not validated, since another version may have written it.
 pub fn manifest_name(path: &Path) -> Option<String> {
     let text = rung_bundle::text::decode(&std::fs::read(path).ok()?).ok()?;

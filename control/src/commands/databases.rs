@@ -352,7 +352,7 @@ async fn the_only_one(client: &Client) -> Result<String, Failure> {
         1 => Ok(known.remove(0)),
         0 => Err(Failure::new(Code::NotFound, "there is no database")
             .next("deploy an app whose rung.toml has [db], or run `ctl db create NAME`")),
-        _ => Err(Failure::new(Code::Usage, "there are several databases")
+        _ => Err(Failure::new(Code::Usage, rung_api::markers::SEVERAL_DATABASES)
             .because(known.join(", "))
             .next("specify the database name")),
     }

@@ -3,6 +3,7 @@
 use rung_api::endpoints::{
     DeleteQueue, GetQueue, GetQueueUrl, ListJobs, ListQueues, PurgeQueue, ReplayJobs,
 };
+use rung_api::markers::SEVERAL_QUEUES;
 use rung_api::{Queue, QueueDeletion, QueueList, ReplayRequest, WaitingJobs};
 use rung_proto::{Code, Failure};
 
@@ -123,7 +124,7 @@ fn choose(queues: Vec<Queue>, wanted: &str) -> Result<Queue, Failure> {
             };
             Err(Failure::new(Code::NotFound, format!("there is no queue {wanted}")).because(why))
         }
-        _ => Err(Failure::new(Code::Usage, format!("several apps have a queue named {wanted}"))
+        _ => Err(Failure::new(Code::Usage, format!("{SEVERAL_QUEUES} {wanted}"))
             .because(named.iter().map(full_name).collect::<Vec<_>>().join(", "))
             .next("specify the queue as APP/QUEUE")),
     }

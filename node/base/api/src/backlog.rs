@@ -86,7 +86,7 @@ impl Library {
 pub struct Sample {
     /// They have no throughput counters, and `scheduled` counts the jobs that are nearly due.
     pub queues: Vec<QueueStatus>,
-    /// Configured queues that the library has not created.
+    /// Queues that the library has not created. After an error, it is not empty only if that is the cause.
     pub missing: Vec<String>,
     pub counts_running: bool,
     pub counts_delayed: bool,
@@ -107,14 +107,14 @@ pub struct BacklogStatus {
     pub release: u32,
     /// When the node began to measure, in milliseconds since 1970.
     pub since_ms: u64,
-    /// Empty after an error.
+    /// It has no queues after an error.
     pub sample: Sample,
     pub error: Option<String>,
 }
 
 impl BacklogStatus {
-    /// The error, unless the app only has not created its queues "yet", as before its first job.
+    /// The error, unless the app only has not created its queues yet, as before its first job.
     pub fn failure(&self) -> Option<&str> {
-        self.error.as_deref().filter(|error| !error.ends_with(" yet"))
+        self.error.as_deref().filter(|_| self.sample.missing.is_empty())
     }
 }

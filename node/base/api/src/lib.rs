@@ -25,6 +25,7 @@ mod history;
 pub mod import;
 mod log_drains;
 mod logs;
+pub mod markers;
 mod metrics;
 mod operators;
 pub mod page;

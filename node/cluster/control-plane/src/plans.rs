@@ -273,15 +273,7 @@ fn refuse_if_busy(new: &NewOperation, state: &State) -> Result<(), Failure> {
         !running.state.is_finished()
             && running.subjects.iter().any(|subject| new.subjects.contains(subject))
     });
-    match running {
-        None => Ok(()),
-        Some(running) => Err(Failure::new(
-            Code::OperationRunning,
-            format!("operation {} is changing the same resource", running.id),
-        )
-        .because(running.summary.clone())
-        .next(format!("wait with `ctl op watch {}`, then try again", running.id))),
-    }
+    running.map_or(Ok(()), |it| Err(rung_api::markers::blocked_by(it.id, &it.summary)))
 }
 
 fn find_node<'a>(name: &str, state: &'a State) -> Result<&'a NodeRecord, Failure> {

@@ -48,12 +48,7 @@ impl Attempt<'_> {
                 && running.subjects.iter().any(|subject| new.subjects.contains(subject))
         });
         if let Some(busy) = busy {
-            return Err(Failure::new(
-                Code::OperationRunning,
-                format!("operation {} is changing the same resource", busy.id),
-            )
-            .because(busy.summary.clone())
-            .next(format!("wait with `ctl op watch {}`, then try again", busy.id)));
+            return Err(rung_api::markers::blocked_by(busy.id, &busy.summary));
         }
         for command in &new.initial {
             self.command(command, depth + 1)?;

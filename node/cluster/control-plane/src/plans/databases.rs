@@ -224,7 +224,7 @@ pub(super) fn find_database<'a>(
         (None, [only]) => Ok(&state.databases[*only]),
         (None, []) => Err(Failure::new(Code::NotFound, "there is no database")
             .next("deploy an app whose rung.toml has [db], or run `ctl db create NAME`")),
-        (None, _) => Err(Failure::new(Code::Usage, "there are several databases")
+        (None, _) => Err(Failure::new(Code::Usage, rung_api::markers::SEVERAL_DATABASES)
             .because(names.join(", "))
             .next("specify one with --database")),
     }

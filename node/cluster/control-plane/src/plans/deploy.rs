@@ -1,5 +1,6 @@
 //! The plan of a deploy: build, create the stores, run the release command, and roll out.
 
+use rung_api::markers;
 use rung_api::{Locale, ReleaseSource, RoleAccess};
 use rung_bundle::Manifest;
 use rung_bundle::manifest::Bucket;
@@ -99,7 +100,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     let fills_volume = adopting.is_some() && manifest.project.is_none();
     let is_checked = manifest.wants_release_check() || fills_volume;
     if manifest.release_command().is_some() {
-        steps.push(runs::step("run the release command", &app, number, RunKind::Release));
+        steps.push(runs::step(markers::RELEASE_STEP, &app, number, RunKind::Release));
     } else if is_checked {
         let name = if fills_volume { "fill the volume" } else { "check the release" };
         steps.push(runs::step(name, &app, number, RunKind::Release));
@@ -150,7 +151,7 @@ pub(super) fn deploy(prepared: Prepared, state: &State, view: &View) -> Result<P
     }
     Ok(Some(NewOperation {
         kind: "deploy".to_owned(),
-        summary: format!("deploy {app} release {number}"),
+        summary: format!("{}release {number}", markers::deploy_of(&app)),
         result: format!("{app} runs release {number}"),
         subjects,
         initial,

@@ -26,10 +26,8 @@ fn app_of<'a>(name: Option<&str>, state: &'a State) -> Result<&'a AppRecord, Fai
         (Some(name), ..) => find_app(name, state),
         (None, Some(only), None) => find_app(only, state),
         (None, None, _) => Err(Failure::new(Code::NotFound, "no app is deployed")),
-        (None, Some(_), Some(_)) => {
-            Err(Failure::new(Code::Usage, "there is more than one app")
-                .next("specify one with --app"))
-        }
+        (None, Some(_), Some(_)) => Err(Failure::new(Code::Usage, rung_api::markers::SEVERAL_APPS)
+            .next("specify one with --app")),
     }
 }
 

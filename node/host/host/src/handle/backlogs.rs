@@ -25,6 +25,11 @@ pub trait Meter: Send + 'static {
     /// Every operator can read it, so it must not quote the app's data.
     type Error: std::error::Error + Send;
 
+    /// Whether an error only means that the app has not created its queues yet.
+    fn is_missing(_: &Self::Error) -> bool {
+        false
+    }
+
     /// Returns `None` while the store is not ready on this node.
     fn measure(
         &mut self,
@@ -126,7 +131,10 @@ impl<M: Meter> Actor for Sampler<M> {
                 continue;
             };
             let error = result.as_ref().err().map(ToString::to_string);
-            let mut sample = result.unwrap_or_default();
+            let mut sample = result.unwrap_or_else(|error| Sample {
+                missing: Vec::from_iter(M::is_missing(&error).then(|| worker.clone())),
+                ..Sample::default()
+            });
             let workers = state.processes_of(&app.name, Some(worker.as_str()));
             let consumers = u32::try_from(workers.filter(|it| !it.drain).count())?;
             for queue in &mut sample.queues {

@@ -24,6 +24,10 @@ impl Meter for KeyMeter {
     const INTERVAL: Duration = Duration::from_secs(1);
     type Error = BacklogError;
 
+    fn is_missing(error: &BacklogError) -> bool {
+        matches!(error, BacklogError::NoGroup { .. } | BacklogError::NoQueue { .. })
+    }
+
     async fn measure(
         &mut self,
         app: &str,

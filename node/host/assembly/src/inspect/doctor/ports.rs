@@ -38,9 +38,11 @@ pub(super) async fn conflicts(node: &Node, state: &State, closed: &[Finding]) ->
             wanted.extend(role.addresses().into_iter().map(|address| (kind, address)));
         }
     }
-    wanted.retain(|(role, address)| {
-        let start = format!("{role} on {name}: cannot listen on {address}:");
-        !closed.iter().any(|it| it.message.starts_with(&start))
+    wanted.retain(|(_, address)| {
+        let is_about = |it: &Finding| {
+            it.message.split(' ').any(|it| it.trim_end_matches(':') == address.to_string())
+        };
+        !closed.iter().any(|it| it.node.as_deref() == Some(name) && is_about(it))
     });
     let found = tokio::task::spawn_blocking(move || PortOwner::neighbors(wanted)).await;
     let found = found.unwrap_or_default().into_iter().map(|(role, address, owner)| {
