@@ -24,7 +24,7 @@ mod writer;
 
 pub use catalog::{BaseFile, Catalog, Damage, EntriesFile, Range};
 pub use descent::Descent;
-pub use format::{ArchiveId, BaseHeader, SegmentEnd, SegmentHeader};
+pub use format::{ArchiveId, BaseHeader, FormatError, SegmentEnd, SegmentHeader};
 pub use replay::{Moment, Replay, Restored, Target, replay};
 pub use segment::{Record, SegmentReader};
 pub use writer::{ArchiveWriter, BaseJob, ChainEnd, Intake, WriterOptions};

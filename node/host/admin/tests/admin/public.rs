@@ -157,7 +157,7 @@ async fn the_output_of_failed_processes_is_not_quoted() {
     until("it fails", || fake.state().operations[0].failure.is_some()).await;
     fake.state().status.apps[0].web.instances[0].problem = Some("password=hunter2".to_owned());
     let finding = crate::fake::finding(Severity::Problem, "cron", "password=hunter2", "hunter2");
-    fake.state().status.failures.push(finding.of_app("photos"));
+    fake.state().status.failures.push(finding.of_app("photos").quoting(": ", "hunter2"));
 
     let cookie = format!("cookie: {}", log_in(root.path(), server.tcp_addr()).await);
     for path in ["/api/v1/status", "/api/v1/operations", "/api/v1/operations/7"] {

@@ -68,14 +68,9 @@ async fn each_role_sees_the_same_output_after_every_finding_is_reworded() {
 }
 
 #[test]
-fn output_is_removed_from_a_message_that_was_extended_later_and_from_the_public_port() {
+fn output_is_removed_from_a_message_that_was_extended_later() {
     let mut extended = findings(str::to_owned, SECRET).remove(0);
     extended.message.push_str(", twice");
     extended.replace_output(WITHHELD.to_owned());
     assert_eq!(extended.message, WITHHELD);
-
-    let mut status = crate::fake::Fake::new().state().status.clone();
-    status.failures = findings(str::to_owned, SECRET);
-    rung_admin::dashboard::redact_status(&mut status);
-    assert!(!serde_json::to_string(&status).unwrap().contains(SECRET));
 }

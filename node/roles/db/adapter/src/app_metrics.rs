@@ -10,7 +10,7 @@ use rung_api::{AppMetric, MetricValue};
 use rung_control_plane::State;
 use rung_control_plane::queries::{attachments, passwords};
 use rung_host::cluster::protocol::LeaderRequest;
-use rung_proto::Role;
+use rung_proto::{Failure, Role};
 use rung_runtime::{Actor, ChildSpec, Context, Task, TaskResult};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -159,24 +159,18 @@ pub async fn now(role: &DbRole, app: &str) -> Vec<AppMetric> {
 /// Returns each result with the duration of its query.
 async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<(AppMetric, Duration)> {
     let until = Instant::now() + PATIENCE;
-    let late = || {
-        format!(
-            "the metric queries of {app} exceeded their total timeout of {} s",
-            PATIENCE.as_secs()
-        )
-    };
-    let client = match timeout_at(until, connect(role, app, PATIENCE)).await {
-        Ok(connected) => connected,
-        Err(_) => Err(late()),
-    };
+    let late = || MetricError::Timeout { app: app.to_owned() };
+    let client =
+        timeout_at(until, connect(role, app, PATIENCE)).await.unwrap_or_else(|_| Err(late()));
     let mut metrics = Vec::new();
     for (name, query) in queries {
         let began = Instant::now();
         let answer = match &client {
-            Ok((client, _connection)) => {
-                timeout_at(until, values(client, query)).await.unwrap_or_else(|_| Err(late()))
-            }
-            Err(why) => Err(why.clone()),
+            Ok((client, _connection)) => timeout_at(until, values(client, query))
+                .await
+                .unwrap_or_else(|_| Err(late()))
+                .map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
         };
         let (values, problem) = match answer {
             Ok(values) => (values, None),
@@ -190,43 +184,64 @@ async fn ask(role: &DbRole, app: &str, queries: &Queries) -> Vec<(AppMetric, Dur
     metrics
 }
 
+/// Why a query of an app has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum MetricError {
+    #[error("{}", .0.what)]
+    Cluster(#[from] Failure),
+    #[error("its login does not exist yet")]
+    NoLogin,
+    #[error("{}", .0.as_db_error().map_or_else(|| .0.to_string(), |it| it.message().to_owned()))]
+    Query(#[from] tokio_postgres::Error),
+    #[error("the metric queries of {app} exceeded their total timeout of {} s", PATIENCE.as_secs())]
+    Timeout { app: String },
+    #[error("its result is larger than 1 MiB; select shorter labels")]
+    TooLarge,
+    #[error("the query returns more than {MOST_ROWS} rows; group them, or use LIMIT")]
+    TooManyRows,
+    #[error("two rows have the same labels (all columns except the last)")]
+    SameLabels,
+    #[error("its last column, {column}, is {value:?}, which is not a number")]
+    NotANumber { column: String, value: String },
+}
+
 /// A session like those of the app that only read. It ends when its task is dropped.
 pub async fn connect(
     role: &DbRole,
     app: &str,
     statement_timeout: Duration,
-) -> Result<(Client, Task<()>), String> {
+) -> Result<(Client, Task<()>), MetricError> {
     let state = role.host.control.state();
     let linked = state
         .apps
         .get(app)
         .and_then(|it| it.manifest()?.linked_stores().find(|it| it.section == "db"));
     let credential = match &linked {
-        Some(linked) => attachments::credential(app, linked, &state).map_err(|it| it.what)?,
+        Some(linked) => attachments::credential(app, linked, &state)?,
         None => Some(passwords::current_name(&state, Role::Db, app)),
     };
-    let credential = credential.ok_or("its login does not exist yet")?;
-    let password = role.host.named_password(credential).await.map_err(|it| it.what)?;
+    let credential = credential.ok_or(MetricError::NoLogin)?;
+    let password = role.host.named_password(credential).await?;
     let database = linked.as_ref().map_or(app, |it| &it.owner);
     let user = linked.as_ref().and_then(|it| it.link.login.as_deref()).unwrap_or(database);
-    let address = role.host.offers.client_ports.address(Role::Db).await.map_err(|it| it.what)?;
+    let address = role.host.offers.client_ports.address(Role::Db).await?;
     let (_, url) = url::urls(database, (user, &password), address);
-    let mut config: tokio_postgres::Config = url.parse().map_err(|error| described(&error))?;
+    let mut config: tokio_postgres::Config = url.parse()?;
     config.application_name("rung metrics");
-    let (client, connection) = config.connect(NoTls).await.map_err(|error| described(&error))?;
+    let (client, connection) = config.connect(NoTls).await?;
     // The next query reports a failed connection.
     let connection = rung_runtime::spawn(async move { drop(connection.await) });
     // What nobody waits for any more should not go on.
     let limit = format!("SET statement_timeout = {}", statement_timeout.as_millis());
-    client.simple_query(&limit).await.map_err(|error| described(&error))?;
+    client.simple_query(&limit).await?;
     Ok((client, connection))
 }
 
-async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, String> {
-    let messages = client.simple_query_raw(query).await.map_err(|error| described(&error))?;
+async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, MetricError> {
+    let messages = client.simple_query_raw(query).await?;
     let mut messages = std::pin::pin!(messages);
     let (mut values, mut rows, mut bytes) = (Vec::new(), 0, 0);
-    while let Some(message) = messages.try_next().await.map_err(|error| described(&error))? {
+    while let Some(message) = messages.try_next().await? {
         // Excess rows are discarded as they arrive.
         if let SimpleQueryMessage::Row(row) = message
             && rows <= MOST_ROWS
@@ -234,20 +249,18 @@ async fn values(client: &Client, query: &str) -> Result<Vec<MetricValue>, String
             rows += 1;
             bytes += size(&row);
             if bytes > MAX_RESULT_BYTES {
-                return Err("its result is larger than 1 MiB; select shorter labels".to_owned());
+                return Err(MetricError::TooLarge);
             }
             values.extend(value(&row)?);
         }
     }
     let series: BTreeSet<_> = values.iter().map(|value| &value.labels).collect();
     if values.len() > MOST_ROWS {
-        return Err(format!(
-            "the query returns more than {MOST_ROWS} rows; group them, or use LIMIT"
-        ));
+        return Err(MetricError::TooManyRows);
     }
     match series.len() == values.len() {
         true => Ok(values),
-        false => Err("two rows have the same labels (all columns except the last)".to_owned()),
+        false => Err(MetricError::SameLabels),
     }
 }
 
@@ -258,15 +271,15 @@ fn size(row: &SimpleQueryRow) -> usize {
 
 /// The last column is the number, those before it say what it is about. Where the number is
 /// null there is none.
-fn value(row: &SimpleQueryRow) -> Result<Option<MetricValue>, String> {
+fn value(row: &SimpleQueryRow) -> Result<Option<MetricValue>, MetricError> {
     let names = row.columns().iter().map(|column| label(column.name()));
     let mut labels: Vec<(String, &str)> =
         names.enumerate().map(|(at, name)| (name, row.get(at).unwrap_or_default())).collect();
     let number = row.len().checked_sub(1).and_then(|last| row.get(last));
     let (Some((column, _)), Some(number)) = (labels.pop(), number) else { return Ok(None) };
-    let value = number.parse::<f64>().map_err(|_| {
-        let shown: String = number.chars().take(40).collect();
-        format!("its last column, {column}, is {shown:?}, which is not a number")
+    let value = number.parse::<f64>().map_err(|_| MetricError::NotANumber {
+        column,
+        value: number.chars().take(40).collect(),
     })?;
     let labels = labels.into_iter().map(|(name, text)| (name, text.to_owned())).collect();
     Ok(Some(MetricValue { labels, value }))
@@ -281,11 +294,6 @@ fn label(column: &str) -> String {
         _ if name.starts_with(|first: char| first.is_ascii_digit()) => format!("_{name}"),
         _ => name,
     }
-}
-
-/// The server's own words, if they are its.
-fn described(error: &tokio_postgres::Error) -> String {
-    error.as_db_error().map_or_else(|| error.to_string(), |said| said.message().to_owned())
 }
 
 /// Appends what the app's queries gave last, if this node asks them.

@@ -12,7 +12,7 @@ use rung_runtime::{ChildSpec, Task};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::DbRole;
-use crate::app_metrics::connect;
+use crate::app_metrics::{MetricError, connect};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -24,7 +24,7 @@ pub fn spec(role: &Arc<DbRole>) -> ChildSpec {
 #[derive(Debug, thiserror::Error)]
 enum QueryError {
     #[error("the database is unavailable ({0})")]
-    Unavailable(String),
+    Unavailable(MetricError),
     #[error("the backlog query failed ({0})")]
     Failed(String),
     #[error("the backlog query took longer than {} s", TIMEOUT.as_secs())]
@@ -39,7 +39,7 @@ enum QueryError {
 
 impl From<tokio_postgres::Error> for QueryError {
     fn from(error: tokio_postgres::Error) -> Self {
-        let Some(error) = error.as_db_error() else { return Self::Unavailable(error.to_string()) };
+        let Some(error) = error.as_db_error() else { return Self::Unavailable(error.into()) };
         let code = error.code().code();
         // The messages of other classes can quote the app's data.
         let is_public = ["0A", "25", "3F", "42", "57"].iter().any(|class| code.starts_with(class));

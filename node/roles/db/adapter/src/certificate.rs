@@ -164,7 +164,7 @@ impl Keeper {
             Ok(None) => self.show_issued(),
             Err(why) => {
                 let role = "db";
-                tracing::error!(role, why, "the SQL port cannot use tls/postgres.crt");
+                tracing::error!(role, %why, "the SQL port cannot use tls/postgres.crt");
                 // One that was good until now may be shown until it is mended.
                 if !self.own {
                     self.show_issued();
@@ -249,9 +249,11 @@ async fn look(paths: [PathBuf; 2]) -> (Fingerprint, [PathBuf; 2]) {
 }
 
 /// Reads the operator's files; nothing when there is no certificate.
-fn load([certificate, key]: &[PathBuf; 2]) -> Result<Option<ServerTls>, String> {
+fn load([certificate, key]: &[PathBuf; 2]) -> Result<Option<ServerTls>, Failure> {
     let Ok(chain) = fs::read(certificate) else { return Ok(None) };
-    let at = |path: &PathBuf, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
+    let at = |path: &PathBuf, error: &dyn std::fmt::Display| {
+        Failure::new(Code::Usage, path.display().to_string()).because(error)
+    };
     let chain = CertificateDer::pem_slice_iter(&chain)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| at(certificate, &error))?;
@@ -279,7 +281,7 @@ mod tests {
         assert!(load(&paths).unwrap().is_none());
         let made = rcgen::generate_simple_self_signed(["db.test".to_owned()]).unwrap();
         fs::write(&paths[0], made.cert.pem()).unwrap();
-        assert!(load(&paths).is_err_and(|why| why.contains("key")));
+        assert!(load(&paths).is_err_and(|why| why.what.contains("key")));
         fs::write(&paths[1], rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
         assert!(load(&paths).is_err());
         fs::write(&paths[1], made.signing_key.serialize_pem()).unwrap();

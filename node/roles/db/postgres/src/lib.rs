@@ -15,6 +15,7 @@
 mod backup;
 pub mod citus;
 mod failover;
+mod problem;
 mod server;
 
 pub use backup::archive::{ArchiveOptions, Archived, archive};
@@ -37,6 +38,7 @@ pub use failover::ledger::{Entry, Ledger, Place, Term};
 pub use failover::life::LAST_CHANCE;
 pub use failover::protocol::{Answer, Defect, Doing, Question, Report, RequestError, Sealed};
 pub use failover::sealed::Acceptance;
+pub use problem::Problem;
 pub use server::access::connect_as_app;
 pub use server::cancel::{cancel, may_cancel};
 pub use server::cluster::{Cluster, Connection};
@@ -58,19 +60,3 @@ pub use server::{privileges, roles, wire, words};
 /// The superuser of each server. No database of the cluster can have its name, which is also
 /// that of its user.
 pub(crate) const SUPERUSER: &str = "rung_node";
-
-/// Why a server does not run, in words for people.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Problem(pub String);
-
-impl Problem {
-    pub(crate) fn new(what: impl Into<String>) -> Self {
-        Self(what.into())
-    }
-
-    /// What failed, and why.
-    pub(crate) fn because(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
-        Self(format!("{what}: {why}"))
-    }
-}

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use rung_db_wire::{Admitted, Login, Place, Refused, SqlError, SqlState, WireStream, fatal};
+use rung_postgres::Problem;
 use rung_postgres::wire::{CancelKey, Startup};
 use rung_postgres::{Connection, Lease, ServerSocket, connect_as_app, when_woken};
 use rung_proto::{GroupId, NodeId};
@@ -88,7 +89,7 @@ pub struct PostgresPlace {
     /// While this holds no other primary is expected, if there is one here.
     pub lease: Option<Arc<Lease>>,
     /// Why it cannot be reached, if that is known.
-    pub problem: Option<String>,
+    pub problem: Option<&'static str>,
     /// The node from whose copy clients of this one read. Without it they read at the primary.
     pub reads_at: Option<NodeId>,
     /// Where this node's copy takes connections, if it follows the primary.
@@ -257,9 +258,9 @@ async fn begin_with(
                 }
                 false => connect(shared, &startup.database).await?,
             };
-            let failed = |error: std::io::Error| error.to_string();
+
             let begun = protocol::log_in(&mut server, &startup).await;
-            let begun = begun.map_err(failed)?;
+            let begun = begun.map_err(Problem::interrupted)?;
             if let Begun::Ready { greeting, .. } = &begun {
                 if let Some(error) =
                     Box::pin(logins::check_connections(shared, &startup, &mut server)).await?
@@ -269,18 +270,20 @@ async fn begin_with(
                 sharded = place_of(shared, &startup.database)?.sharded;
                 let cache = Arc::clone(&progress_of(shared, &startup.database).catalog);
                 let may_move = Box::pin(protocol::may_move(&mut server, &cache, &relay)).await;
-                if !may_move.map_err(|why| format!("its catalog cannot be read: {why}"))? {
+                if !may_move.map_err(|why| {
+                    Problem::Unexpected(format!("its catalog cannot be read: {why}"))
+                })? {
                     return Ok((server, (node, group), Err(Tie::Function)));
                 }
                 if sharded {
                     server = protocol::sharded::wrap(server, &startup, greeting, cache);
                 }
                 let tie = protocol::go_on(&mut server, greeting, &relay).await;
-                if let Some(tie) = tie.map_err(failed)? {
+                if let Some(tie) = tie.map_err(Problem::interrupted)? {
                     return Ok((server, (node, group), Err(tie)));
                 }
             }
-            Ok::<_, String>((server, (node, group), Ok(begun)))
+            Ok::<_, Problem>((server, (node, group), Ok(begun)))
         };
         let left = until.saturating_duration_since(Instant::now());
         let begun = timeout(left, begun).await;
@@ -310,7 +313,7 @@ async fn begin_with(
             }
             Ok(Ok((_, _, Err(tie)))) => return Err(Refused::ByNode(moved(tie.text()))),
             Ok(Ok((_, _, Ok(Begun::NotYet)))) => "it is starting".to_owned(),
-            Ok(Err(why)) => why,
+            Ok(Err(why)) => why.to_string(),
             Err(_) => "the server does not respond".to_owned(),
         };
         if std::mem::take(&mut reads) {
@@ -340,7 +343,7 @@ async fn connect(shared: &Shared, database: &str) -> Way {
     tokio::select! {
         reached = reach(shared, database, &place, socket, place.node, CLIENT) => reached,
         // It may have died.
-        _ = places.wait_for(moves) => Err("it has moved to another node".to_owned()),
+        _ = places.wait_for(moves) => Err(Problem::Unavailable("it has moved to another node")),
     }
 }
 
@@ -351,9 +354,9 @@ async fn connect_to_copy(shared: &Shared, database: &str) -> Way {
     reach(shared, database, &place, socket, place.reads_at, READER).await
 }
 
-fn place_of(shared: &Shared, database: &str) -> Result<PostgresPlace, String> {
+fn place_of(shared: &Shared, database: &str) -> Result<PostgresPlace, Problem> {
     let place = shared.postgres.borrow().get(database).cloned();
-    place.ok_or_else(|| "it no longer exists".to_owned())
+    place.ok_or(Problem::Unavailable("it no longer exists"))
 }
 
 async fn reach(
@@ -367,16 +370,16 @@ async fn reach(
     let me = shared.config.node;
     if let Some(socket) = socket {
         let connected = connect_here(socket, who).await;
-        return connected.map(|it| (Box::new(it) as _, me)).map_err(|error| error.to_string());
+        return connected.map(|it| (Box::new(it) as _, me)).map_err(Problem::interrupted);
     }
     let elsewhere = node.filter(|node| *node != me);
     let (Some(node), Some(mesh)) = (elsewhere, &shared.config.mesh) else {
-        return Err(place.problem.clone().unwrap_or_else(|| "no node serves it".to_owned()));
+        return Err(Problem::Unavailable(place.problem.unwrap_or("no node serves it")));
     };
     let header = server_header(place.group, who);
     let kind = shared.config.postgres_streams;
     let opened = mesh.open(Traffic::sessions(tenant), node, kind, header, OPEN).await;
-    opened.map(|it| (Box::new(it) as _, node)).map_err(|error| error.to_string())
+    opened.map(|it| (Box::new(it) as _, node)).map_err(Problem::interrupted)
 }
 
 /// Connects to a server on this node. Only the node's own connections can become the superuser.

@@ -84,7 +84,8 @@ impl Actor for Archiver {
             ArchiverMessage::Progress => self.problem = None,
             ArchiverMessage::Ended(result) => {
                 self.problem = result.err();
-                let (database, problem) = (&self.database, self.problem.as_ref().map(|it| &it.0));
+                let (database, problem) =
+                    (&self.database, self.problem.as_ref().map(Problem::to_string));
                 tracing::error!(role = "db", database, problem, "an archive cannot be written");
                 self.retry.set(RETRY_DELAY);
             }

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Replicas;
+use crate::peers::RemoteError;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -38,20 +39,19 @@ enum Action {
     Upload(ShardPoint),
 }
 
-/// On the wire an error is its message.
 #[derive(Serialize, Deserialize)]
-pub struct Response(Result<Option<ShardPoint>, String>);
+pub struct Response(Result<Option<ShardPoint>, RemoteError>);
 
 pub async fn serve(replicas: &Replicas, request: Request) -> Response {
-    Response(execute(replicas, request).await.map_err(|problem| problem.0))
+    Response(execute(replicas, request).await.map_err(|problem| RemoteError(problem.to_string())))
 }
 
 async fn execute(replicas: &Replicas, request: Request) -> Result<Option<ShardPoint>, Problem> {
     let member = replicas.member(request.cut_of).filter(|member| member.is_primary());
-    let member = member.ok_or_else(|| Problem("its primary has changed".to_owned()))?;
+    let member = member.ok_or(Problem::Unavailable("its primary has changed"))?;
     let mut status = member.uploads.borrow().clone();
     let uploaded = status.borrow().uploaded;
-    let uploaded = uploaded.ok_or_else(|| Problem("its backup is not current".to_owned()))?;
+    let uploaded = uploaded.ok_or(Problem::Unavailable("its backup is not current"))?;
     match request.action {
         Action::Check => {
             member.probe.send_replace(Some(PositionProbe::open(&member.home).await?));
@@ -59,7 +59,7 @@ async fn execute(replicas: &Replicas, request: Request) -> Result<Option<ShardPo
         }
         Action::Position => match member.probe.send_replace(None) {
             Some(probe) => probe.read(uploaded, &member.lease).await.map(Some),
-            None => Err(Problem("its primary has changed".to_owned())),
+            None => Err(Problem::Unavailable("its primary has changed")),
         },
         Action::Upload(point) if uploaded.covers(point) => Ok(None),
         Action::Upload(point) => {
@@ -67,7 +67,7 @@ async fn execute(replicas: &Replicas, request: Request) -> Result<Option<ShardPo
             let ends = status.wait_for(|it| it.uploaded.is_none_or(|it| it.covers(point)));
             let ended = timeout(UPLOAD_TIMEOUT, ends).await;
             let is_done = matches!(ended, Ok(Ok(status)) if status.uploaded.is_some());
-            is_done.then_some(None).ok_or_else(|| Problem("its WAL was not uploaded".to_owned()))
+            is_done.then_some(None).ok_or(Problem::Unavailable("its WAL was not uploaded"))
         }
     }
 }
@@ -116,7 +116,7 @@ impl Cutter {
         let state = self.replicas.host.control.state();
         let record = state.database(&self.database);
         let sharded = record.and_then(|record| Some((record, record.postgres.citus.clone()?)));
-        let (record, citus) = sharded.ok_or_else(|| Problem("it is not sharded".to_owned()))?;
+        let (record, citus) = sharded.ok_or(Problem::Unavailable("it is not sharded"))?;
         let call = |number: u32, action| async move {
             let result = match record.shards.get(&number) {
                 // It must be the server that holds the lock, even if that has been replaced.
@@ -124,16 +124,16 @@ impl Cutter {
                     execute(&self.replicas, Request { cut_of: shard.group, action }).await
                 }
                 Some(shard) => self.call(Request { cut_of: shard.group, action }).await,
-                None => Err(Problem("it does not exist".to_owned())),
+                None => Err(Problem::Unavailable("it does not exist")),
             };
-            result.map_err(|problem| Problem(format!("shard {number}: {problem}")))
+            result.map_err(|problem| problem.context(format!("shard {number}")))
         };
         // Commits must not pause for a shard that is known to fail.
         let checks: Vec<_> = record.shards.keys().map(|it| call(*it, Action::Check)).collect();
         try_join_all(checks).await?;
         let position = |number| async move {
             let point = call(number, Action::Position).await?;
-            point.ok_or_else(|| Problem(format!("shard {number} returned no position")))
+            point.ok_or_else(|| Problem::Unexpected(format!("shard {number} returned no position")))
         };
         let cut = Cut::take(&self.home, &self.database, citus, position).await?;
         let uploads: Vec<_> = cut
@@ -149,7 +149,7 @@ impl Cutter {
     async fn call(&self, request: Request) -> Result<Option<ShardPoint>, Problem> {
         let host = &self.replicas.host;
         let node = host.view().primary(request.cut_of).map(|(node, _)| node);
-        let node = node.ok_or_else(|| Problem("it has no primary".to_owned()))?;
+        let node = node.ok_or(Problem::Unavailable("it has no primary"))?;
         if node == host.id {
             return execute(&self.replicas, request).await;
         }
@@ -160,8 +160,8 @@ impl Cutter {
         };
         let body = Bytes::from(encoding::encode(&request));
         let body = host.mesh.call(node, Lane::Calls, service::POSTGRES, body, wait).await;
-        let body = body.map_err(|error| Problem(error.to_string()))?;
-        let Response(result) = encoding::decode(&body).map_err(|it| Problem(it.to_string()))?;
-        result.map_err(Problem)
+        let body = body.map_err(Problem::interrupted)?;
+        let Response(result) = encoding::decode(&body).map_err(Problem::interrupted)?;
+        result.map_err(Problem::interrupted)
     }
 }

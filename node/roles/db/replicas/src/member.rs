@@ -89,7 +89,7 @@ impl Member {
     pub async fn answer(&self, question: Question) -> Result<Answer, RequestError> {
         match self.server.answer(question).await? {
             Answer::Sealed(_) | Answer::Rewinding { .. } if self.report().is_stale => {
-                Err(Problem("its disk has lost writes".to_owned()).into())
+                Err(Problem::Unavailable("its disk has lost writes").into())
             }
             answer => Ok(answer),
         }

@@ -36,9 +36,10 @@ struct Request {
 }
 
 /// On the wire an error is its message.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(transparent)]
-struct RemoteError(String);
+#[error("{0}")]
+pub struct RemoteError(pub String);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Response(Result<Answer, RemoteError>);
@@ -129,7 +130,7 @@ impl Group for Peers {
                 self.host.mesh.call(node, Lane::Calls, service::POSTGRES, body, REQUEST_TIMEOUT);
             let body = call.await.map_err(RequestError::no_response)?;
             let Response(result) = encoding::decode(&body).map_err(RequestError::no_response)?;
-            result.map_err(|RemoteError(message)| Problem(message).into())
+            result.map_err(|error| Problem::interrupted(error).into())
         })
     }
 

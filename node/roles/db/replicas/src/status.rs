@@ -157,7 +157,7 @@ fn place(
         // A partitioned primary would serve stale reads.
         serves: leads && shard.founded && lease.as_ref().is_some_and(|lease| lease.holds()),
         lease,
-        problem: problem.map(str::to_owned),
+        problem,
         // Sessions leave a replica that is moving away before its server stops.
         reads_at: match follows && is_fit && assigned.contains(&me) {
             // Only a primary can reach the other shards.
@@ -173,7 +173,7 @@ fn place(
 
 /// Sessions leave between transactions and wait, as in a failover. Replication continues.
 fn without_clients(place: PostgresPlace) -> PostgresPlace {
-    let problem = Some("it is paused for an upgrade".to_owned());
+    let problem = Some("it is paused for an upgrade");
     PostgresPlace {
         node: None,
         serves: false,

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use super::format::FormatError;
 use super::format::{
     ArchiveId, BaseHeader, END_BYTES, HEADER_BYTES, Kind, SegmentEnd, SegmentHeader, kind_of,
 };
@@ -140,7 +141,7 @@ impl Catalog {
             // Renamed or pruned since it was listed.
             Err(_) if !path.exists() => Ok(()),
             Err(what) => {
-                self.keep_damaged(kind, path, what);
+                self.keep_damaged(kind, path, what.to_string());
                 Ok(())
             }
         }
@@ -223,31 +224,29 @@ pub(crate) fn rank(position: &Position) -> (u64, u64) {
     (position.generation, position.sequence)
 }
 
-fn open(path: &Path) -> Result<(File, u64), String> {
-    let file = File::open(path).map_err(|error| error.to_string())?;
-    let bytes = file.metadata().map_err(|error| error.to_string())?.len();
+fn open(path: &Path) -> Result<(File, u64), FormatError> {
+    let file = File::open(path)?;
+    let bytes = file.metadata()?.len();
     Ok((file, bytes))
 }
 
-fn read_header(file: &mut File) -> Result<[u8; HEADER_BYTES], String> {
+fn read_header(file: &mut File) -> Result<[u8; HEADER_BYTES], FormatError> {
     let mut header = [0; HEADER_BYTES];
-    file.read_exact(&mut header).map_err(|error| format!("invalid header: {error}"))?;
+    file.read_exact(&mut header)?;
     Ok(header)
 }
 
-pub(super) fn read_base(path: &Path) -> Result<BaseFile, String> {
+pub(super) fn read_base(path: &Path) -> Result<BaseFile, FormatError> {
     let (mut file, bytes) = open(path)?;
     let header = BaseHeader::decode(&read_header(&mut file)?)?;
     Ok(BaseFile { path: path.to_path_buf(), header, bytes })
 }
 
-pub(super) fn read_whole(path: &Path) -> Result<EntriesFile, String> {
+pub(super) fn read_whole(path: &Path) -> Result<EntriesFile, FormatError> {
     let (mut file, bytes) = open(path)?;
     let header = SegmentHeader::decode(&read_header(&mut file)?)?;
     let mut end = [0; END_BYTES];
-    file.seek(SeekFrom::End(-(END_BYTES as i64)))
-        .and_then(|_| file.read_exact(&mut end))
-        .map_err(|error| format!("invalid trailer: {error}"))?;
+    file.seek(SeekFrom::End(-(END_BYTES as i64))).and_then(|_| file.read_exact(&mut end))?;
     let end = SegmentEnd::decode(&end)?;
     Ok(EntriesFile {
         path: path.to_path_buf(),
@@ -262,7 +261,7 @@ pub(super) fn read_whole(path: &Path) -> Result<EntriesFile, String> {
 }
 
 /// Reads a file that nobody has finished: what counts ends with a whole commit.
-fn read_partial(path: &Path) -> Result<EntriesFile, String> {
+fn read_partial(path: &Path) -> Result<EntriesFile, FormatError> {
     let (file, _) = open(path)?;
     let mut reader = SegmentReader::begin(BufReader::new(file))?;
     let header = *reader.header();

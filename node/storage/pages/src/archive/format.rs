@@ -1,5 +1,7 @@
 //! Names and headers of an archive's files. Any bytes may be given to what reads.
 
+use std::io;
+
 use crate::position::{POSITION_BYTES, Position};
 
 /// 2: entries have differences of images.
@@ -77,6 +79,39 @@ pub struct SegmentEnd {
     pub hash: [u8; 32],
 }
 
+/// What is wrong with a file of an archive.
+#[derive(Debug, thiserror::Error)]
+pub enum FormatError {
+    #[error("the archive file header is missing")]
+    NoHeader,
+    #[error("its version is {0}, but this version of Rung reads only {VERSION}")]
+    Version(u32),
+    #[error("invalid record length {0}")]
+    RecordLength(usize),
+    #[error("a record's checksum is wrong")]
+    Checksum,
+    #[error("the segment trailer is missing or invalid")]
+    NoTrailer,
+    #[error("its trailer does not match its contents")]
+    WrongTrailer,
+    #[error("it has trailing bytes")]
+    TrailingBytes,
+    #[error("it is truncated")]
+    Truncated,
+    #[error("read failed: {0}")]
+    Read(io::Error),
+}
+
+impl From<io::Error> for FormatError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            Self::Truncated
+        } else {
+            Self::Read(error)
+        }
+    }
+}
+
 fn encode_header(
     magic: &[u8; 8],
     id: &ArchiveId,
@@ -96,16 +131,14 @@ fn encode_header(
 fn decode_header(
     magic: &[u8; 8],
     bytes: &[u8; HEADER_BYTES],
-) -> Result<(ArchiveId, Position, [u64; 2]), String> {
+) -> Result<(ArchiveId, Position, [u64; 2]), FormatError> {
     let (body, sum) = bytes.split_at(HEADER_BYTES - 4);
     if body[..8] != *magic || *sum != crc32fast::hash(body).to_le_bytes() {
-        return Err("the archive file header is missing".to_owned());
+        return Err(FormatError::NoHeader);
     }
     let version = u32::from_le_bytes(field(body, 8));
     if version != VERSION {
-        return Err(format!(
-            "its version is {version}, but this version of Rung reads only {VERSION}"
-        ));
+        return Err(FormatError::Version(version));
     }
     let rest = 28 + POSITION_BYTES;
     let numbers = [rest, rest + 8].map(|at| u64::from_le_bytes(field(body, at)));
@@ -122,7 +155,7 @@ impl BaseHeader {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<BaseHeader, String> {
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<BaseHeader, FormatError> {
         let (id, position, [log_index, taken_ms]) = decode_header(BASE_MAGIC, bytes)?;
         Ok(BaseHeader { id, position, log_index, taken_ms })
     }
@@ -143,7 +176,7 @@ impl SegmentHeader {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<SegmentHeader, String> {
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<SegmentHeader, FormatError> {
         let (id, parent, [log_index, from_ms]) = decode_header(SEGMENT_MAGIC, bytes)?;
         Ok(SegmentHeader { id, parent, log_index, from_ms })
     }
@@ -180,9 +213,9 @@ impl SegmentEnd {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn decode(bytes: &[u8; END_BYTES]) -> Result<SegmentEnd, String> {
+    pub fn decode(bytes: &[u8; END_BYTES]) -> Result<SegmentEnd, FormatError> {
         if bytes[..4] != END_MARK.to_le_bytes() || bytes[4..12] != *END_MAGIC {
-            return Err("the segment trailer is missing or invalid".to_owned());
+            return Err(FormatError::NoTrailer);
         }
         let numbers = 12 + POSITION_BYTES;
         let number = |at: usize| u64::from_le_bytes(field(bytes, numbers + 8 * at));

@@ -5,6 +5,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use super::catalog::{BaseFile, Catalog, EntriesFile, rank, read_base, read_whole};
+use super::format::FormatError;
 use super::format::HEADER_BYTES;
 use super::segment::{Next, Record, SegmentReader};
 use super::{ArchiveError, io_error};
@@ -132,8 +133,7 @@ impl Replay {
     /// # Errors
     /// The base is damaged, or the pages cannot be written.
     pub fn from_base(path: &Path, scratch: &Path) -> Result<Replay, ArchiveError> {
-        let file = path.to_path_buf();
-        let damaged = |what| ArchiveError::Damaged { file, offset: 0, what, before: None };
+        let damaged = |what| damaged_file(path, &what);
         Replay::begin(&read_base(path).map_err(damaged)?, scratch)
     }
 
@@ -143,8 +143,7 @@ impl Replay {
     /// # Errors
     /// The file is damaged or does not continue the previous one.
     pub fn apply_entries(&mut self, path: &Path, target: Target) -> Result<bool, ArchiveError> {
-        let file = path.to_path_buf();
-        let damaged = |what| ArchiveError::Damaged { file, offset: 0, what, before: None };
+        let damaged = |what| damaged_file(path, &what);
         let file = read_whole(path).map_err(damaged)?;
         let is_done = self.apply_file(&file, target, self.log_index)?;
         self.log_index = file.log_index;
@@ -320,9 +319,18 @@ impl Replay {
         Ok(())
     }
 
-    fn damaged(&self, file: &EntriesFile, offset: u64, what: String) -> ArchiveError {
+    fn damaged(&self, file: &EntriesFile, offset: u64, what: FormatError) -> ArchiveError {
         let before = Some((self.at_ms, self.store.position().sequence));
-        ArchiveError::Damaged { file: file.path.clone(), offset, what, before }
+        ArchiveError::Damaged { file: file.path.clone(), offset, what: what.to_string(), before }
+    }
+}
+
+fn damaged_file(path: &Path, what: &FormatError) -> ArchiveError {
+    ArchiveError::Damaged {
+        file: path.to_path_buf(),
+        offset: 0,
+        what: what.to_string(),
+        before: None,
     }
 }
 

@@ -1,8 +1,10 @@
 //! A file of entries, read from its beginning.
 
-use std::io::{self, Read};
+use std::io::Read;
 
-use super::format::{ArchiveId, END_BYTES, END_MARK, HEADER_BYTES, SegmentEnd, SegmentHeader};
+use super::format::{
+    ArchiveId, END_BYTES, END_MARK, FormatError, HEADER_BYTES, SegmentEnd, SegmentHeader,
+};
 use crate::entry::MAX_PART_BYTES;
 
 /// Length and checksum before a record, time and log index in it.
@@ -37,7 +39,7 @@ impl Record {
 }
 
 /// What comes next in a file of entries.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub(crate) enum Next {
     Record(Record),
     /// The file is whole.
@@ -45,7 +47,7 @@ pub(crate) enum Next {
     /// From this byte on it is cut off or damaged.
     Broken {
         offset: u64,
-        what: String,
+        what: FormatError,
     },
 }
 
@@ -62,9 +64,9 @@ impl<R: Read> SegmentReader<R> {
     ///
     /// # Errors
     /// What is wrong with it, or the source failed.
-    pub fn begin(mut source: R) -> Result<SegmentReader<R>, String> {
+    pub fn begin(mut source: R) -> Result<SegmentReader<R>, FormatError> {
         let mut bytes = [0; HEADER_BYTES];
-        source.read_exact(&mut bytes).map_err(|error| cut(&error))?;
+        source.read_exact(&mut bytes)?;
         let header = SegmentHeader::decode(&bytes)?;
         let mut hasher = blake3::Hasher::new();
         hasher.update(&bytes);
@@ -88,7 +90,7 @@ impl<R: Read> SegmentReader<R> {
 
     /// All records, and the end if the file is whole; otherwise where and why it is
     /// not. For checks: it keeps everything in memory.
-    pub fn read_all(mut self) -> (Vec<Record>, Result<SegmentEnd, (u64, String)>) {
+    pub fn read_all(mut self) -> (Vec<Record>, Result<SegmentEnd, (u64, FormatError)>) {
         let mut records = Vec::new();
         loop {
             match self.next() {
@@ -107,22 +109,22 @@ impl<R: Read> SegmentReader<R> {
         }
     }
 
-    fn read_next(&mut self) -> Result<Next, String> {
+    fn read_next(&mut self) -> Result<Next, FormatError> {
         let mut length = [0; 4];
-        self.read(&mut length)?;
+        self.source.read_exact(&mut length)?;
         if u32::from_le_bytes(length) == END_MARK {
             return self.read_end(&length);
         }
         let mut sum = [0; 4];
-        self.read(&mut sum)?;
+        self.source.read_exact(&mut sum)?;
         let bytes = u32::from_le_bytes(length) as usize;
         if !(FIELDS_BYTES..=FIELDS_BYTES + MAX_PART_BYTES).contains(&bytes) {
-            return Err(format!("invalid record length {bytes}"));
+            return Err(FormatError::RecordLength(bytes));
         }
         let mut body = vec![0; bytes];
-        self.read(&mut body)?;
+        self.source.read_exact(&mut body)?;
         if crc32fast::hash(&body).to_le_bytes() != sum {
-            return Err("a record's checksum is wrong".to_owned());
+            return Err(FormatError::Checksum);
         }
         let number = |at: usize| {
             let mut one = [0; 8];
@@ -136,32 +138,19 @@ impl<R: Read> SegmentReader<R> {
         Ok(Next::Record(Record { at_ms, index, entry: body }))
     }
 
-    fn read_end(&mut self, mark: &[u8; 4]) -> Result<Next, String> {
+    fn read_end(&mut self, mark: &[u8; 4]) -> Result<Next, FormatError> {
         let mut bytes = [0; END_BYTES];
         bytes[..4].copy_from_slice(mark);
-        self.read(&mut bytes[4..])?;
+        self.source.read_exact(&mut bytes[4..])?;
         let end = SegmentEnd::decode(&bytes)?;
         self.hasher.update(&bytes[..END_BYTES - 32]);
         if *self.hasher.finalize().as_bytes() != end.hash {
-            return Err("its trailer does not match its contents".to_owned());
+            return Err(FormatError::WrongTrailer);
         }
-        let mut more = [0; 1];
-        match self.source.read(&mut more) {
-            Ok(0) => Ok(Next::End(end)),
-            Ok(_) => Err("it has trailing bytes".to_owned()),
-            Err(error) => Err(cut(&error)),
+        match self.source.read(&mut [0])? {
+            0 => Ok(Next::End(end)),
+            _ => Err(FormatError::TrailingBytes),
         }
-    }
-
-    fn read(&mut self, bytes: &mut [u8]) -> Result<(), String> {
-        self.source.read_exact(bytes).map_err(|error| cut(&error))
-    }
-}
-
-fn cut(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
-        _ => format!("read failed: {error}"),
     }
 }
 

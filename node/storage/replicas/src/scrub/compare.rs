@@ -15,6 +15,14 @@ use super::service::{self, ScrubReply, ScrubRequest};
 use super::{Asked, stops};
 use crate::replicas::{LocalReplica, Storage};
 
+#[derive(Debug, thiserror::Error)]
+enum ScrubError {
+    #[error("it was aborted: {0}")]
+    Aborted(#[from] rung_shard::ShardError),
+    #[error("the primary is damaged; another replica will be promoted")]
+    PrimaryDamaged,
+}
+
 /// Pages that are compared at once: 1 MiB.
 const PART: u32 = 256;
 const PART_BYTES: u64 = PART as u64 * 4096;
@@ -64,7 +72,7 @@ impl Scrub {
         self.status.running = false;
         match ended {
             Ok(()) => self.status.complete_ms = now_ms(),
-            Err(why) => self.status.problem = Some(why),
+            Err(why) => self.status.problem = Some(why.to_string()),
         }
         let status = &self.status;
         let (pages, problem, damage) = (status.pages_done, &status.problem, &status.damage);
@@ -72,15 +80,14 @@ impl Scrub {
         self.tell();
     }
 
-    async fn compare_all(&mut self) -> Result<(), String> {
+    async fn compare_all(&mut self) -> Result<(), ScrubError> {
         let mut first = 1;
         loop {
             let began = Instant::now();
-            let mine = self.shard.scrub(self.asked.id, first, PART, MARK).await;
-            let mine = mine.map_err(|error| format!("it was aborted: {error}"))?;
+            let mine = self.shard.scrub(self.asked.id, first, PART, MARK).await?;
             self.compare(first, &mine).await;
             if stops(&self.copy) {
-                return Err("the primary is damaged; another replica will be promoted".to_owned());
+                return Err(ScrubError::PrimaryDamaged);
             }
             let last = (first - 1 + PART).min(mine.size);
             self.status.total_pages += u64::from(last.saturating_sub(first - 1));

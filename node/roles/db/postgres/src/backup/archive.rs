@@ -127,14 +127,16 @@ pub async fn archive(
     let mut log = match at(options, move |options| newest_log(options, own.as_deref())).await? {
         Some(log) => log,
         // Its log would hide that of the version which has replaced it.
-        None if keeper.is_fenced().await? => return Err(Problem::new("it is being upgraded")),
+        None if keeper.is_fenced().await? => {
+            return Err(Problem::Unavailable("it is being upgraded"));
+        }
         None => at(options, move |options| begin_log(options, account, next.as_deref())).await?,
     };
     let (wal, own, position) =
         (log.path.join("wal"), home.data().join(WAL), keeper.position().await?);
     if at(options, move |_| has_diverged(&wal, &own, timeline, position)).await? {
         if !options.lease.holds() {
-            return Err(Problem::new("the archive has WAL of another primary"));
+            return Err(Problem::Damaged("the archive has WAL of another primary".into()));
         }
         tracing::warn!(
             role = "db",
@@ -156,14 +158,17 @@ pub async fn archive(
         receive.args(["--synchronous", "--no-loop", "-s", "1", "-D"]).arg(path.join("wal"));
         let heard = tail.clone();
         let child = spawn(receive, move |line| heard.push(line));
-        let mut child = Ends(child.map_err(|error| Problem::because("pg_receivewal", error))?);
+        let mut child = Ends(child.map_err(|error| Problem::io("pg_receivewal", error))?);
         tokio::select! {
             failed = look_after(home, options, &path, said) => failed?,
             failed = keeper.free_archived_log() => failed?,
             _ = &mut child.0.exited => {}
         }
         if !tail.text().contains(GONE) {
-            return Err(Problem::because("the WAL cannot be archived", tail.text()));
+            return Err(Problem::Stopped {
+                what: "the WAL cannot be archived".to_owned(),
+                log: tail.text(),
+            });
         }
         said.send_modify(|said| (said.gaps, said.base_ms) = (said.gaps + 1, None));
         let next = successor.clone();
@@ -224,8 +229,8 @@ async fn at<T: Send + 'static>(
     let options = options.clone();
     let dir = options.dir.display().to_string();
     let done = spawn_blocking(move || work(&options)).await;
-    let done = done.map_err(|error| Problem::new(error.to_string()))?;
-    done.map_err(|error| Problem::because(dir, error))
+    let done = done.map_err(Problem::interrupted)?;
+    done.map_err(|error| Problem::io(dir, error))
 }
 
 /// Makes sure that the directory has nothing of another database.
@@ -402,7 +407,8 @@ impl Admin {
                      FROM pg_stat_replication, LATERAL (SELECT flush_lsn - '0/0' AS lsn) AS archive \
                      WHERE application_name = 'pg_receivewal'";
         let answer = timeout(LOOK * 10, self.ask(query)).await;
-        let answer = answer.map_err(|_| Problem::new("the server does not respond"))??;
+        let answer =
+            answer.map_err(|_| Problem::Timeout("the server does not respond".into()))??;
         Ok(answer.and_then(|answer| {
             let (position, has_all) = answer.split_once(' ')?;
             Some((position.parse().ok()?, has_all == "true"))

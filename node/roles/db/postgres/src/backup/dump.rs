@@ -119,7 +119,7 @@ pub async fn dump(home: &Home, leads: bool, database: &str, mut to: File) -> Res
     let at = primary(home, leads);
     let mut command = program(home, "pg_dump", &at)?;
     command.args(["-Fc", "--no-publications", "--no-subscriptions", "-d", database]);
-    let failed = |error| Problem::because("a file", error);
+    let failed = |error| Problem::io("a file", error);
     command.stdout(to.try_clone().map_err(failed)?);
     run(command).await?;
     to.seek(SeekFrom::End(0)).and_then(|_| to.write_all(TRAILER)).map_err(failed)?;
@@ -127,7 +127,7 @@ pub async fn dump(home: &Home, leads: bool, database: &str, mut to: File) -> Res
     let admin = if leads { Admin::connect(home).await? } else { Admin::through_gate(home).await? };
     let settled = timeout(CONFIRM, admin.settle(0)).await;
     settled.map_err(|_| {
-        Problem::new("no majority of the replicas confirms that this node is the primary")
+        Problem::Unavailable("no majority of the replicas confirms that this node is the primary")
     })?
 }
 
@@ -203,7 +203,7 @@ pub(super) async fn load(
     let skipped = Arc::new(Mutex::new(skipped));
     // Emptying the database revokes them.
     let privileges = Admin::connect(home).await?.database_privileges(database).await?;
-    write!(script, "{privileges}{epilogue}").map_err(|error| Problem::because("a file", error))?;
+    write!(script, "{privileges}{epilogue}").map_err(|error| Problem::io("a file", error))?;
     let mut script = script.try_clone().map_err(file_error)?;
     let collector = Arc::clone(&skipped);
     let consume = move |line: &str| collector.lock().consume(line);
@@ -231,18 +231,19 @@ pub(super) async fn load(
     }
     let seen = std::mem::take(&mut *skipped.lock());
     let (notes, error) = (seen.notes, seen.error);
-    let replaced = replaced.map_err(|problem| match (error, problem.0.split_once("): ")) {
-        (Some(error), Some((failed, tail))) if !tail.contains(&error) => {
-            Problem::new(format!("{failed}): {error}; {tail}"))
+    let Err(mut problem) = replaced else {
+        return Ok(Loaded { skipped: notes, warnings: seen.warnings, renamed: mapping.renamed });
+    };
+    if let Problem::Program { log, .. } = &mut problem {
+        if let Some(error) = error.filter(|it| !log.contains(it)) {
+            *log = format!("{error}; {log}");
         }
-        _ => problem,
-    });
-    match replaced {
-        Ok(()) => Ok(Loaded { skipped: notes, warnings: seen.warnings, renamed: mapping.renamed }),
-        Err(problem) if notes.is_empty() => Err(problem),
         // A missing type or function is usually the result of a skipped extension.
-        Err(problem) => Err(Problem::new(format!("{problem}; skipped {}", notes.join("; ")))),
+        if !notes.is_empty() {
+            *log = format!("{log}; skipped {}", notes.join("; "));
+        }
     }
+    Err(problem)
 }
 
 /// The input of [`replace`] for a script that is complete.

@@ -97,7 +97,7 @@ impl Loader<'_> {
 }
 
 fn broken(error: io::Error) -> Problem {
-    Problem::because("a pipe to psql failed", error)
+    Problem::io("a pipe to psql failed", error)
 }
 
 /// The sum of the hashes of all lines.

@@ -124,9 +124,9 @@ pub async fn replay_archive(
     database: &str,
     (dir, at_ms): (&Path, Option<u64>),
 ) -> Result<Replayed, Problem> {
-    let unreadable = |error| Problem::because(dir.display(), error);
+    let unreadable = |error| Problem::io(dir.display(), error);
     let (base, log) = base_for(dir, at_ms).map_err(unreadable)?.ok_or_else(|| {
-        Problem::new(format!("{} has no base backup that is old enough", dir.display()))
+        Problem::Refused(format!("{} has no base backup that is old enough", dir.display()))
     })?;
     let until = match at_ms {
         Some(at_ms) => Some(Admin::connect(home).await?.moment(at_ms).await?),
@@ -146,7 +146,7 @@ pub async fn replay_archive(
     run(extract).await?;
     let replayed = Replayed::start(scratch, database, &recovery).await;
     replayed.map_err(|problem| match at_ms.is_some_and(|at_ms| ends_before(&log, at_ms)) {
-        true => Problem::because("the archive does not cover that time", problem),
+        true => problem.context("the archive does not cover that time"),
         false => problem,
     })
 }
@@ -198,10 +198,11 @@ async fn recover(
     let defaults = StartupSettings::default();
     let mut server = Running::start(home, database, Mode::Primary, defaults, STALL).await?;
     let admin = timeout(REPLAY, server.admin(home)).await;
-    let replayed = match admin.map_err(|_| Problem::new("replaying the archive timed out"))? {
-        Ok(admin) => admin.replayed().await,
-        Err(problem) => Err(problem),
-    };
+    let replayed =
+        match admin.map_err(|_| Problem::Timeout("replaying the archive timed out".into()))? {
+            Ok(admin) => admin.replayed().await,
+            Err(problem) => Err(problem),
+        };
     Ok((server, replayed))
 }
 
@@ -229,7 +230,9 @@ pub(crate) async fn replay(
     if recovery.min_position.is_some_and(|min| position < min) {
         server.end(Signal::INT).await;
         let end = format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff);
-        return Err(Problem::new(format!("the archived WAL is missing or damaged after {end}")));
+        return Err(Problem::Damaged(format!(
+            "the archived WAL is missing or damaged after {end}"
+        )));
     }
     Ok(server)
 }

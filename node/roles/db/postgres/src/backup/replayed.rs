@@ -64,7 +64,8 @@ impl Replayed {
             quoted(expected, '\'')
         );
         let database = admin.ask(&query).await?;
-        let database = database.ok_or_else(|| Problem::new("the backup has no app database"))?;
+        let database =
+            database.ok_or_else(|| Problem::Damaged("the backup has no app database".into()))?;
         super::import::unsubscribe(home, &database).await?;
         Ok(Self { home: home.clone(), server, admin, database })
     }
@@ -143,7 +144,9 @@ impl Replayed {
         admin.ask(&roles::set_all_logins("LOGIN")).await?;
         let inside = Admin::as_superuser_in(&home.run(), &database).await?;
         if let Some(missing) = inside.ask(MISSING_EXTENSIONS).await? {
-            return Err(Problem::because("install the packages of these extensions", missing));
+            return Err(Problem::Machine(format!(
+                "install the packages of these extensions: {missing}"
+            )));
         }
         collations::refresh(&inside).await?;
         let bytes = inside.value("SELECT pg_database_size(current_database())").await?;
@@ -169,7 +172,7 @@ impl Replayed {
         [dump, script]: [File; 2],
         revocations: &str,
     ) -> Result<Vec<String>, Problem> {
-        let failed = |error: io::Error| Problem::because("a scratch file", error);
+        let failed = |error: io::Error| Problem::io("a scratch file", error);
         // Privileges and policies name the owner.
         self.rename(database).await?;
         let mut export = program(&self.home, "pg_dump", &self.home.run())?;
@@ -199,7 +202,7 @@ impl DataDirectory {
         let moved = fs::rename(self.scratch.data(), home.data()).and_then(|()| {
             home.path().ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
         });
-        moved.map_err(|error| Problem::because(home.path().display(), error))
+        moved.map_err(|error| Problem::io(home.path().display(), error))
     }
 }
 
@@ -225,7 +228,7 @@ async fn run_on_data(home: &Home, name: &str, options: &[&str]) -> Result<(), Pr
 /// and `pg_rewind` needs all histories to begin alike.
 fn forget_ancestors(home: &Home, timeline: u32) -> Result<(), Problem> {
     let wal = home.data().join(WAL);
-    let failed = |error: io::Error| Problem::because(wal.display(), error);
+    let failed = |error: io::Error| Problem::io(wal.display(), error);
     for entry in fs::read_dir(&wal).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path.extension().is_some_and(|extension| extension == "history") {

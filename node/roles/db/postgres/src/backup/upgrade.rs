@@ -161,7 +161,7 @@ impl Transfer<'_> {
     /// Writes the dump, and returns the script for what a dump omits.
     async fn dump(&self, options: &[&str]) -> Result<String, Problem> {
         self.source.admin().await?.refuse_if_truncated().await?;
-        let file = self.files[0].try_clone().map_err(|error| Problem::because("a file", error))?;
+        let file = self.files[0].try_clone().map_err(|error| Problem::io("a file", error))?;
         let mut dump = program(self.target, "pg_dump", &self.source.sockets)?;
         dump.args(["--no-publications", "--no-subscriptions", "--quote-all-identifiers"]);
         dump.args(["-d", self.database]).env("PGCONNECT_TIMEOUT", "20");
@@ -183,13 +183,12 @@ impl Transfer<'_> {
                 }
                 Ok(())
             }
-            Ok(Loaded { skipped, .. }) => Err(UpgradeError::Rejected(Problem::because(
-                "the restore skipped",
-                skipped.join("; "),
-            ))),
-            // `psql` exits with 3 after an error in its script, and with 2 if it loses the server.
-            Err(problem) => Err(match problem.0.split_once("(exit status: 3): ") {
-                Some((_, error)) => UpgradeError::Rejected(Problem::new(error)),
+            Ok(Loaded { skipped, .. }) => Err(UpgradeError::Rejected(Problem::Refused(format!(
+                "the restore skipped: {}",
+                skipped.join("; ")
+            )))),
+            Err(problem) => Err(match problem.script_error() {
+                Some(log) => UpgradeError::Rejected(Problem::Sql(log.to_owned())),
                 None => UpgradeError::Server(problem),
             }),
         }

@@ -40,6 +40,6 @@ impl QuorumBarrier {
             Ok::<_, Problem>(())
         };
         let committed = timeout(TIMEOUT, Box::pin(commit)).await;
-        committed.map_err(|_| Problem::new("no majority of the replicas has its WAL"))?
+        committed.map_err(|_| Problem::Timeout("no majority of the replicas has its WAL".into()))?
     }
 }

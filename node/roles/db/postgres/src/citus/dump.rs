@@ -24,7 +24,7 @@ const HAS_WRITERS: &str = "a sharded database cannot be dumped consistently whil
 /// When the dump fails, or is aborted because a write has waited for 3 s.
 pub async fn dump(home: &Home, leads: bool, name: &str, to: std::fs::File) -> Result<(), Problem> {
     let admin = Admin::as_superuser_in(&if leads { home.run() } else { home.link() }, name).await?;
-    admin.ask(LOCK).await.map_err(|cause| Problem::because(HAS_WRITERS, cause))?;
+    admin.ask(LOCK).await.map_err(|cause| cause.context(HAS_WRITERS))?;
     let mut dump = Box::pin(crate::backup::dump::dump(home, leads, name, to));
     while admin.ask(DELAYS_WRITER).await?.is_none() {
         if let Ok(dumped) = tokio::time::timeout(Duration::from_millis(200), &mut dump).await {
@@ -32,5 +32,5 @@ pub async fn dump(home: &Home, leads: bool, name: &str, to: std::fs::File) -> Re
             return dumped.and(admin.ask("ROLLBACK").await.map(drop));
         }
     }
-    Err(Problem::new(HAS_WRITERS))
+    Err(Problem::Unavailable(HAS_WRITERS))
 }

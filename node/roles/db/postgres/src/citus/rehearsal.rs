@@ -114,7 +114,7 @@ impl Rehearsal<'_> {
 
     async fn start(&self) -> Result<Running, Problem> {
         let (home, database) = (self.scratch, self.database);
-        let file_error = |error| Problem::because("a scratch file", error);
+        let file_error = |error| Problem::io("a scratch file", error);
         let settings = configuration(self.major) + SETTINGS;
         let server = dump::temporary_server(home, database, self.major, &settings).await?;
         // The server is its own shard 0.

@@ -226,7 +226,7 @@ impl ServerActor {
         }
         self.life
             .as_deref_mut()
-            .ok_or_else(|| Problem::new("the task that manages the server panicked"))
+            .ok_or_else(|| Problem::Unexpected("the task that manages the server panicked".into()))
     }
 
     /// Starts the activity that the current ledger calls for, unless one is running.

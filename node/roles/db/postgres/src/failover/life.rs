@@ -278,7 +278,7 @@ impl Life {
         let timeline = admin.timeline().await?;
         if timeline != term.timeline {
             let right = term.timeline;
-            return Err(Problem::new(format!(
+            return Err(Problem::Unexpected(format!(
                 "the server is on timeline {timeline}, expected {right}"
             )));
         }
@@ -338,7 +338,7 @@ impl Life {
         self.promise(term)?;
         self.close_gate().await?;
         if !home.is_whole() {
-            let floor = home.rewind_floor().ok_or_else(|| Problem::new("it is being created"))?;
+            let floor = home.rewind_floor().ok_or(Problem::Unavailable("it is being created"))?;
             return Ok(Answer::Rewinding { floor });
         }
         // One that does not answer has nobody who reads.
@@ -351,14 +351,15 @@ impl Life {
         if self.leads(ledger).await {
             let running = self.run(Mode::Primary).await?;
             let admin = timeout(REPLAY, running.admin(&home)).await;
-            let admin = admin.map_err(|_| Problem::new("its server accepts no connections"))??;
+            let admin = admin
+                .map_err(|_| Problem::Timeout("its server accepts no connections".into()))??;
             let position = admin.position().await?;
             let place = Place { timeline: home.timeline()?, position };
             return Ok(Answer::Sealed(Sealed { place, leads: true, is_unfit }));
         }
         self.stand_by().await?;
         let place = self.place().await?;
-        let place = place.ok_or_else(|| Problem::new("part of its WAL is missing"))?;
+        let place = place.ok_or_else(|| Problem::Damaged("part of its WAL is missing".into()))?;
         Ok(Answer::Sealed(Sealed { place, leads: false, is_unfit }))
     }
 
@@ -392,9 +393,9 @@ impl Life {
         match &mut self.running {
             Some(running) if running.mode() == mode => {
                 let admin = timeout(LOOK, running.admin(&self.config.home)).await;
-                admin.map_err(|_| Problem::new("the server does not respond"))?
+                admin.map_err(|_| Problem::Timeout("the server does not respond".into()))?
             }
-            _ => Err(Problem::new("the server is running in another mode")),
+            _ => Err(Problem::Unavailable("the server is running in another mode")),
         }
     }
 }

@@ -49,7 +49,9 @@ pub async fn make(home: &Home, new: NewDatabase) -> Result<(), Problem> {
             .args(["--locale=C.UTF-8", "--locale-provider=icu"])
             .arg(format!("--icu-locale={locale}")),
     };
-    timeout(INITDB, run(command)).await.map_err(|_| Problem::new("initdb timed out"))??;
+    timeout(INITDB, run(command))
+        .await
+        .map_err(|_| Problem::Timeout("initdb timed out".into()))??;
     home.finish()
 }
 
@@ -109,7 +111,7 @@ async fn wait_for_checkpoint(home: &Home, timeline: u32) -> Result<(), Problem> 
     }
     // The checkpoint continues after a timeout, and a later attempt finds it.
     let done = timeout(CHECKPOINT, admin.checkpoint()).await;
-    done.map_err(|_| Problem::new("waiting for the primary's first checkpoint"))?
+    done.map_err(|_| Problem::Timeout("waiting for the primary's first checkpoint".into()))?
 }
 
 /// Runs a program that copies files, and kills it when its progress report stops changing.

@@ -40,11 +40,11 @@ impl Home {
     /// When it cannot be read.
     pub fn acceptance(&self) -> Result<Option<Acceptance>, Problem> {
         let path = self.path().join(FILE);
-        let failed = |why: &dyn std::fmt::Display| Problem::because(path.display(), why);
+        let damaged = |error| Problem::Damaged(format!("{}: {error}", path.display()));
         match fs::read(&path) {
-            Ok(bytes) => encoding::decode(&bytes).map(Some).map_err(|error| failed(&error)),
+            Ok(bytes) => encoding::decode(&bytes).map(Some).map_err(damaged),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed(&error)),
+            Err(error) => Err(Problem::io(path.display(), error)),
         }
     }
 
@@ -53,7 +53,7 @@ impl Home {
     /// # Errors
     /// When the disk fails, or something is there.
     pub fn move_to(&self, path: &Path) -> Result<(), Problem> {
-        durable::rename(self.path(), path).map_err(|error| Problem::because(path.display(), error))
+        durable::rename(self.path(), path).map_err(|error| Problem::io(path.display(), error))
     }
 }
 

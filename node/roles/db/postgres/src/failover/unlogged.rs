@@ -82,5 +82,5 @@ async fn rewrite(admin: &Admin, restores: bool) -> Result<(), Problem> {
     let ms = REWRITE_TIMEOUT.as_millis();
     admin.ask(&format!("SET statement_timeout = {ms}; SET rung.restore = {restores}")).await?;
     let done = timeout(REWRITE_TIMEOUT, admin.ask_long(include_str!("unlogged.sql"))).await;
-    done.map_err(|_| Problem::new("rewriting the unlogged tables timed out"))?.map(drop)
+    done.map_err(|_| Problem::Timeout("rewriting the unlogged tables timed out".into()))?.map(drop)
 }

@@ -23,10 +23,10 @@ pub fn account() -> Result<Option<Account>, Problem> {
         return Ok(None);
     }
     let users = fs::read_to_string("/etc/passwd")
-        .map_err(|error| Problem::because("/etc/passwd cannot be read", error))?;
+        .map_err(|error| Problem::io("/etc/passwd cannot be read", error))?;
     match find(&users, NAME) {
         Some(account) => Ok(Some(account)),
-        None => Err(Problem::new(format!(
+        None => Err(Problem::Machine(format!(
             "there is no user {NAME} on this machine, and PostgreSQL does not run as root"
         ))),
     }

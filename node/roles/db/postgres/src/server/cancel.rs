@@ -38,7 +38,7 @@ where
     let mut config = tokio_postgres::Config::new();
     config.user(app.unwrap_or(SUPERUSER)).dbname(app.unwrap_or("postgres"));
     config.application_name(PROBE);
-    let failed = |error: tokio_postgres::Error| Problem::new(error.to_string());
+    let failed = |error: tokio_postgres::Error| Problem::interrupted(error);
     let (client, connection) = config.connect_raw(server, NoTls).await.map_err(failed)?;
     let query = format!(
         "SELECT 1 FROM pg_stat_activity WHERE pid = {} AND wait_event = 'SyncRep'",
@@ -48,7 +48,7 @@ where
     tokio::pin!(connection);
     let answer = tokio::select! {
         answer = asked => answer.map_err(failed)?,
-        _ = &mut connection => return Err(Problem::new("the connection to the server was lost")),
+        _ = &mut connection => return Err(Problem::Unavailable("the connection to the server was lost")),
     };
     Ok(!answer.iter().any(|message| matches!(message, SimpleQueryMessage::Row(_))))
 }

@@ -96,7 +96,7 @@ fn write_scripts(home: &Home) -> Result<(), Problem> {
         let path = home.path().join(name);
         fs::create_dir_all(&path)
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o755)))
-            .map_err(|error| Problem::because(path.display(), error))
+            .map_err(|error| Problem::io(path.display(), error))
     };
     make(SCRIPTS)?;
     for extension in SPATIAL {

@@ -33,7 +33,7 @@ pub fn end_former(home: &Home) -> Result<Option<u32>, Problem> {
     let until = Instant::now() + PATIENCE;
     while is_former(&directory) {
         if Instant::now() > until {
-            return Err(Problem::new(format!("process {number} is still using the database")));
+            return Err(Problem::Machine(format!("process {number} is still using the database")));
         }
         std::thread::sleep(ASK_AGAIN);
     }

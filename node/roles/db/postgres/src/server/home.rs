@@ -96,7 +96,7 @@ impl Home {
 
     /// Why there is none where there should be.
     pub(crate) fn lost(&self, database: &str) -> Problem {
-        Problem::new(format!(
+        Problem::Damaged(format!(
             "the files of {database} are missing from {}; restore that directory, or a backup",
             self.0.display()
         ))
@@ -108,14 +108,13 @@ impl Home {
     /// When there is no data directory, or it is damaged.
     pub fn major(&self) -> Result<u32, Problem> {
         let path = self.data().join("PG_VERSION");
-        let text =
-            fs::read_to_string(&path).map_err(|error| Problem::because(path.display(), error))?;
-        text.trim().parse().map_err(|_| Problem::new(format!("{} is damaged", path.display())))
+        let text = fs::read_to_string(&path).map_err(|error| Problem::io(path.display(), error))?;
+        text.trim().parse().map_err(|_| Problem::Damaged(format!("{} is damaged", path.display())))
     }
 
     fn failed(&self) -> impl Fn(io::Error) -> Problem + use<> {
         let path = self.0.display().to_string();
-        move |error| Problem::because(&path, error)
+        move |error| Problem::io(&path, error)
     }
 
     /// Makes the directories.
@@ -123,7 +122,7 @@ impl Home {
         let (account, failed) = (account()?, self.failed());
         let socket = self.link().join(SOCKET);
         if socket.as_os_str().len() > MAX_SOCKET {
-            return Err(Problem::new(format!(
+            return Err(Problem::Machine(format!(
                 "the path of the data directory is too long for PostgreSQL: {} has more than \
                  {MAX_SOCKET} bytes",
                 socket.display()
@@ -133,7 +132,7 @@ impl Home {
         if account.is_some()
             && let Some(closed) = closed_above(&self.data())
         {
-            return Err(Problem::new(format!(
+            return Err(Problem::Machine(format!(
                 "the PostgreSQL user cannot traverse {}; chmod o+x it, or start the node with \
                  another --data",
                 closed.display()
@@ -323,9 +322,9 @@ impl Home {
             Ok(text) => text
                 .trim()
                 .parse()
-                .map_err(|_| Problem::new(format!("{} is damaged", path.display()))),
+                .map_err(|_| Problem::Damaged(format!("{} is damaged", path.display()))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(Problem::because(path.display(), error)),
+            Err(error) => Err(Problem::io(path.display(), error)),
         }
     }
 

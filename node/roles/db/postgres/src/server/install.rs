@@ -86,13 +86,17 @@ fn find_file(major: u32, directories: &[&str], name: &str) -> Option<PathBuf> {
 
 /// The version that new databases are made with.
 pub(crate) fn newest(versions: &[Installation]) -> Result<&Installation, Problem> {
-    versions.last().ok_or_else(|| Problem::new("PostgreSQL is not installed on this machine"))
+    versions
+        .last()
+        .ok_or_else(|| Problem::Machine("PostgreSQL is not installed on this machine".into()))
 }
 
 /// The version that a database is of.
 pub(crate) fn version_of(major: u32, versions: &[Installation]) -> Result<&Installation, Problem> {
     versions.iter().find(|version| version.major == major).ok_or_else(|| {
-        Problem::new(format!("PostgreSQL {major}, which created the database, is not installed"))
+        Problem::Machine(format!(
+            "PostgreSQL {major}, which created the database, is not installed"
+        ))
     })
 }
 

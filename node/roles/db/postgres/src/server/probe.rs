@@ -36,8 +36,8 @@ impl Probe {
         let mut config = tokio_postgres::Config::new();
         config.user(database).dbname(database).application_name(PROBE);
         let begun = timeout(rung_sched::stretch(PATIENCE), config.connect_raw(server, NoTls)).await;
-        let begun = begun.map_err(|_| Problem::new("the server does not respond"))?;
-        let (client, connection) = begun.map_err(|error| Problem::new(error.to_string()))?;
+        let begun = begun.map_err(|_| Problem::Timeout("the server does not respond".into()))?;
+        let (client, connection) = begun.map_err(Problem::interrupted)?;
         // Whoever asks next is told that it has ended.
         let connection = rung_runtime::spawn(async move { drop(connection.await) });
         Ok(Self { client, _connection: connection })
@@ -50,12 +50,12 @@ impl Probe {
     pub async fn position(&self) -> Result<u64, Problem> {
         let asked =
             timeout(rung_sched::stretch(PATIENCE), self.client.simple_query(POSITION)).await;
-        let asked = asked.map_err(|_| Problem::new("the server does not respond"))?;
-        let said = asked.map_err(|error| Problem::new(error.to_string()))?;
+        let asked = asked.map_err(|_| Problem::Timeout("the server does not respond".into()))?;
+        let said = asked.map_err(Problem::interrupted)?;
         let row = said.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
             _ => None,
         });
-        row.ok_or_else(|| Problem::new("the probe query returned no number"))
+        row.ok_or_else(|| Problem::Unexpected("the probe query returned no number".into()))
     }
 }

@@ -122,8 +122,7 @@ pub async fn run(command: Command) -> Result<(), Problem> {
 /// Runs a program and returns the lines of its standard output.
 pub async fn output(mut command: Command) -> Result<Vec<String>, Problem> {
     let name = described(&command);
-    let failed = |error: &dyn std::fmt::Display| Problem::because(&name, error);
-    let (reader, writer) = io::pipe().map_err(|error| failed(&error))?;
+    let (reader, writer) = io::pipe().map_err(|error| Problem::io(name, error))?;
     command.stdout(writer);
     let lines = tokio::task::spawn_blocking(move || {
         let mut lines = Vec::new();
@@ -131,7 +130,7 @@ pub async fn output(mut command: Command) -> Result<Vec<String>, Problem> {
         lines
     });
     run(command).await?;
-    lines.await.map_err(|error| failed(&error))
+    lines.await.map_err(Problem::interrupted)
 }
 
 /// Like [`run`]. Lines of the log for which `consume` returns true stay out of the error.
@@ -146,11 +145,11 @@ pub async fn run_with(
             heard.push(line);
         }
     });
-    let mut child = Ends(child.map_err(|error| Problem::because(&name, error))?);
+    let mut child = Ends(child.map_err(|error| Problem::io(&name, error))?);
     match (&mut child.0.exited).await {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(Problem::because(format!("{name} failed ({status})"), said.text())),
-        Err(error) => Err(Problem::because(name, error)),
+        Ok(status) => Err(Problem::Program { program: name, status, log: said.text() }),
+        Err(error) => Err(Problem::io(name, error)),
     }
 }
 

@@ -46,7 +46,10 @@ pub enum RoleError {
 
 impl From<RoleError> for Problem {
     fn from(error: RoleError) -> Self {
-        Self(error.to_string())
+        match error {
+            RoleError::Server(problem) => problem,
+            refusal => Self::Refused(refusal.to_string()),
+        }
     }
 }
 

@@ -159,8 +159,7 @@ impl Running {
             let groups = ServerGroups(Cgroups::get().make(owner, limits));
             command(&files, mode, &groups.0).map(|command| (command, groups))
         });
-        let (command, groups) =
-            prepared.await.map_err(|error| Problem::new(error.to_string()))??;
+        let (command, groups) = prepared.await.map_err(Problem::interrupted)??;
         let waits = Waits(Arc::new(home.commits_wait().into()));
         let last = Tail::default();
         let (heard, database) = (last.clone(), database.to_owned());
@@ -196,7 +195,7 @@ impl Running {
             }
         };
         let child = process::spawn(command, log)
-            .map_err(|error: io::Error| Problem::because("PostgreSQL cannot be started", error))?;
+            .map_err(|error: io::Error| Problem::io("PostgreSQL cannot be started", error))?;
         Ok(Self {
             child,
             mode,
@@ -264,8 +263,10 @@ impl Running {
         }
         let status = (&mut self.child.exited).await;
         let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-        let problem =
-            Problem::because(format!("PostgreSQL has exited ({status})"), self.last.text());
+        let problem = Problem::Stopped {
+            what: format!("PostgreSQL has exited ({status})"),
+            log: self.last.text(),
+        };
         self.ended.insert(problem).clone()
     }
 
@@ -323,7 +324,7 @@ impl Running {
             if self.mode == Mode::Standby && self.settings.is_below_primary(&self.home).await {
                 self.exit = Exit::LimitsTooLow;
                 self.stop(&[Signal::INT, Signal::QUIT]).await;
-                return Err(Problem::new("restarting with the primary's higher limits"));
+                return Err(Problem::Unavailable("restarting with the primary's higher limits"));
             }
             if self.recovery.1 >= self.stall_timeout {
                 return Err(self.abort_stalled().await);
@@ -333,8 +334,10 @@ impl Running {
 
     /// Kills a server whose recovery makes no progress. It would not finish a shutdown either.
     pub async fn abort_stalled(&mut self) -> Problem {
-        let problem =
-            Problem::because("WAL replay stalled; restarting PostgreSQL", self.last.text());
+        let problem = Problem::Stopped {
+            what: "WAL replay stalled; restarting PostgreSQL".to_owned(),
+            log: self.last.text(),
+        };
         self.exit = Exit::Stalled;
         self.stop(&[]).await;
         problem
@@ -354,7 +357,9 @@ impl Running {
     pub async fn shut_down(&mut self, limit: Duration) -> Result<(), Problem> {
         self.child.signal(Signal::INT);
         let exited = timeout(limit, self.ended()).await;
-        exited.map(drop).map_err(|_| Problem::new("PostgreSQL did not shut down in time"))
+        exited
+            .map(drop)
+            .map_err(|_| Problem::Timeout("PostgreSQL did not shut down in time".into()))
     }
 
     /// Tries each signal in turn, and then kills all processes of the server.

@@ -123,8 +123,9 @@ impl Admin {
     /// A value that there always is.
     pub(crate) async fn value<T: FromStr>(&self, query: &str) -> Result<T, Problem> {
         let value = self.ask(query).await?.and_then(|value| value.parse().ok());
-        value
-            .ok_or_else(|| Problem::new(format!("the server returned no valid result for {query}")))
+        value.ok_or_else(|| {
+            Problem::Unexpected(format!("the server returned no valid result for {query}"))
+        })
     }
 
     /// Makes the database and the user whose it is, who both have its name.
@@ -246,7 +247,7 @@ impl Admin {
     pub async fn timeline(&self) -> Result<u32, Problem> {
         let file = self.value::<String>("SELECT pg_walfile_name(pg_current_wal_lsn())").await?;
         let timeline = file.get(..8).and_then(|name| u32::from_str_radix(name, 16).ok());
-        timeline.ok_or_else(|| Problem::new(format!("{file} is not a WAL segment")))
+        timeline.ok_or_else(|| Problem::Unexpected(format!("{file} is not a WAL segment")))
     }
 
     /// The timeline of the last checkpoint.
@@ -266,7 +267,7 @@ impl Admin {
         // Nothing at all is an empty text, which is no value to others.
         while self.ask("SHOW synchronous_standby_names").await?.unwrap_or_default() != synchronous {
             if Instant::now() > until {
-                return Err(Problem::new("the server did not reload its configuration"));
+                return Err(Problem::Timeout("the server did not reload its configuration".into()));
             }
             sleep(ASK_AGAIN).await;
         }
@@ -297,14 +298,14 @@ impl Admin {
 }
 
 fn hangs() -> Problem {
-    Problem::new(format!("the server has not responded for {} s", PATIENCE.as_secs()))
+    Problem::Timeout(format!("the server has not responded for {} s", PATIENCE.as_secs()))
 }
 
 /// The server's own words, if they are its.
 fn described(error: &tokio_postgres::Error) -> Problem {
     match error.as_db_error() {
-        Some(said) => Problem::new(said.message()),
-        None => Problem::new(error.to_string()),
+        Some(said) => Problem::Sql(said.message().to_owned()),
+        None => Problem::interrupted(error.to_string()),
     }
 }
 

@@ -21,10 +21,9 @@ impl Home {
     /// The newest timeline that the copy has a part of.
     pub(crate) fn timeline(&self) -> Result<u32, Problem> {
         let path = self.data().join(WAL);
-        let entries =
-            fs::read_dir(&path).map_err(|error| Problem::because(path.display(), error))?;
+        let entries = fs::read_dir(&path).map_err(|error| Problem::io(path.display(), error))?;
         let segments = entries.flatten().filter_map(|it| segment(it.file_name().to_str()?));
-        segments.max().ok_or_else(|| Problem::new(format!("{} is empty", path.display())))
+        segments.max().ok_or_else(|| Problem::Damaged(format!("{} is empty", path.display())))
     }
 
     /// Removes the first segment of the newest timeline if it breaks off before that begins.
@@ -51,7 +50,7 @@ impl Home {
             }
             Ok(())
         };
-        dropped().map_err(|error| Problem::because(wal.display(), error))
+        dropped().map_err(|error| Problem::io(wal.display(), error))
     }
 
     /// Lets `pg_receivewal` resume an archive on this primary, which is on `timeline`.
@@ -90,11 +89,10 @@ impl Home {
     ) -> Result<u64, Problem> {
         let name = history_name(timeline);
         let path = self.data().join(&name);
-        let text =
-            fs::read_to_string(&path).map_err(|error| Problem::because(path.display(), error))?;
+        let text = fs::read_to_string(&path).map_err(|error| Problem::io(path.display(), error))?;
         let lines = places(&text);
         let Some((_, fork)) = lines.last() else {
-            return Err(Problem::new(format!("{} has no timeline entries", path.display())));
+            return Err(Problem::Damaged(format!("{} has no timeline entries", path.display())));
         };
         let right = right(*fork);
         if places(&right) != lines {

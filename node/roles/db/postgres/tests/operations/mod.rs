@@ -91,7 +91,7 @@ async fn a_foreign_dump_is_restored_with_all_its_data_or_not_at_all() {
     let fails_late = "CREATE TABLE u (); SELECT lo_create(8); CREATE POLICY p ON u TO reader";
     for (schema, cause) in [(needs_extension, "an extension: "), (fails_late, "reader")] {
         let problem = restore_foreign(&lab, schema).await.unwrap_err();
-        assert!(problem.0.contains(cause), "{problem}");
+        assert!(problem.to_string().contains(cause), "{problem}");
         assert_eq!(lab.ask(content).await, Ok(vec![(99, 5)]));
     }
     internal_column_options_are_dropped(&lab).await;
@@ -168,7 +168,7 @@ async fn a_time_after_the_last_commit_is_restored_only_if_the_archive_is_complet
     let last = segments.map(|it| it.unwrap().path()).max().unwrap();
     std::fs::remove_file(last).unwrap();
     let problem = restore_at(quiet).await.unwrap_err();
-    assert!(problem.0.contains("missing or damaged"), "{problem}");
+    assert!(problem.to_string().contains("missing or damaged"), "{problem}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -26,7 +26,7 @@ pub(super) async fn cancel(
     key: CancelKey,
 ) {
     let forward = async {
-        let place = || place_of(&shared, &database).map_err(Problem);
+        let place = || place_of(&shared, &database);
         let server = if on_replica {
             let place = place()?;
             let socket = place.copy.as_ref().filter(|_| place.reads_at == Some(shared.config.node));
@@ -38,8 +38,8 @@ pub(super) async fn cancel(
         } else {
             return Ok(());
         };
-        let (mut server, _) = server.map_err(Problem)?;
-        rung_postgres::cancel(&mut server, key).await.map_err(|error| Problem(error.to_string()))
+        let (mut server, _) = server?;
+        rung_postgres::cancel(&mut server, key).await.map_err(Problem::interrupted)
     };
     if let Ok(Err(why)) = timeout(TIMEOUT, forward).await {
         tracing::debug!(role = "db", database, %why, "a cancel request was not forwarded");
@@ -65,7 +65,7 @@ pub(super) async fn is_still_serving(shared: &Shared, startup: &Startup, node: N
 async fn is_cancelable(shared: &Shared, database: &str, key: CancelKey) -> Result<bool, Problem> {
     let progress = progress_of(shared, database);
     let _only_one = progress.cancel.lock().await;
-    let place = place_of(shared, database).map_err(Problem)?;
+    let place = place_of(shared, database)?;
     if let Ok((server, _)) =
         reach(shared, TENANT, &place, place.socket.as_ref(), place.node, MONITOR).await
         && let Ok(may) = may_cancel(server, None, key).await
@@ -73,6 +73,6 @@ async fn is_cancelable(shared: &Shared, database: &str, key: CancelKey) -> Resul
         return Ok(may);
     }
     // The primary's node may run an older version.
-    let (server, _) = connect(shared, database).await.map_err(Problem)?;
+    let (server, _) = connect(shared, database).await?;
     may_cancel(server, Some(database), key).await
 }

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use rung_db_wire::{Admitted, First, Login, Refused, SqlError, SqlState};
+use rung_postgres::Problem;
 use rung_postgres::wire::Startup;
 use rung_postgres::{Connection, when_woken};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -54,7 +55,7 @@ pub async fn check_connections(
     shared: &Shared,
     startup: &Startup,
     server: &mut Connection,
-) -> Result<Option<SqlError>, String> {
+) -> Result<Option<SqlError>, Problem> {
     let login = shared.further_login(&startup.database, &startup.user);
     let Some(login) =
         login.filter(|it| it.max_connections.is_some() || it.shared_connections.is_some())
@@ -68,8 +69,10 @@ pub async fn check_connections(
           WHERE usename NOT LIKE 'rung\\_%' AND usename <> datname \
           AND coalesce(backend_type, 'client backend') = 'client backend'",
     );
-    let users =
-        link.rows().await.map_err(|why| format!("its sessions cannot be counted: {why}"))?;
+    let users = link
+        .rows()
+        .await
+        .map_err(|why| Problem::Unexpected(format!("its sessions cannot be counted: {why}")))?;
     let (user, database) = (&startup.user, &startup.database);
     let own = users.iter().filter(|it| *it == user).count();
     let (message, hint) = match (login.max_connections, login.shared_connections) {

@@ -54,7 +54,7 @@ struct Known {
 }
 
 /// A way to a server, and the node that has it.
-pub type Way = Result<(Connection, NodeId), String>;
+pub type Way = Result<(Connection, NodeId), Problem>;
 
 impl Known {
     /// Queries the server on that node, through a session that is kept.
@@ -71,7 +71,7 @@ impl Known {
             return Ok(result);
         }
         self.server = None;
-        let (server, at) = connect().await.map_err(Problem)?;
+        let (server, at) = connect().await?;
         let probe = Probe::begin(server, database).await?;
         let result = probe.position().await?;
         self.server = Some((at, probe));

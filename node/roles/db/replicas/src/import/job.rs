@@ -43,7 +43,7 @@ pub struct Job {
 }
 
 fn transient(failure: Failure) -> ImportError {
-    Problem(failure.to_string()).into()
+    Problem::interrupted(failure).into()
 }
 
 impl Job {
@@ -265,7 +265,7 @@ impl Job {
     async fn fence(&self, service: &Service) -> Result<ImportRecord, ImportError> {
         let (target, mut source) = (self.subscriber().await?, self.exclusive(service).await?);
         if now_ms().saturating_sub(self.record.since_ms) > MAX_FENCE_AGE_MS {
-            return Err(Problem("an outage interrupted the finish".to_owned()).into());
+            return Err(Problem::Unavailable("an outage interrupted the finish").into());
         }
         let comparison = target.comparison(service).await?;
         target.follow(&mut source).await?;

@@ -101,7 +101,7 @@ async fn attempt(
     let token = FenceToken { operation: id.operation.0, step: id.step };
     match job {
         UpgradeJob::Citus { .. } | UpgradeJob::Move { .. } => {
-            Err(Problem("it is not a job of an upgrade".to_owned()).into())
+            Err(Problem::Refused("it is not a job of an upgrade".into()).into())
         }
         UpgradeJob::Fence { .. } => Ok(fence(&target, database, token).await?),
         UpgradeJob::Unfence { .. } => {
@@ -130,7 +130,7 @@ async fn attempt(
             let source = connect(replicas, servers.source, &scratch.home)?;
             let file = || {
                 let file = scratch_file(&replicas.host, "a scratch file cannot be created");
-                file.map_err(|failure| Problem(failure.to_string()))
+                file.map_err(Problem::interrupted)
             };
             let files = [file()?, file()?];
             let transfer = Transfer { source: &source, target: &target, database, files };

@@ -56,7 +56,7 @@ impl Mapping {
             let new = format!("{database:.59}_app");
             if names.contains(&new) {
                 let what = format!("the dump has both {database} and {new} as restricted roles");
-                return Err(Problem::because(what, "restore it under another name"));
+                return Err(Problem::Refused(format!("{what}: restore it under another name")));
             }
             this.renamed.insert(database.to_owned(), new);
         }

@@ -297,7 +297,9 @@ async fn read(
     append(home, backup, ids, options, script).await?;
     let length = script.stream_position().map_err(file_error)? - start;
     if length > MAX_SCHEMA_BYTES {
-        return Err(Problem::new("the definitions and privileges in the dump exceed 1 GiB"));
+        return Err(Problem::Refused(
+            "the definitions and privileges in the dump exceed 1 GiB".into(),
+        ));
     }
     let mut sql = vec![0; length as usize];
     script.read_exact_at(&mut sql, start).map_err(file_error)?;
@@ -364,17 +366,19 @@ pub fn pg_restore(home: &Home, mut backup: &File) -> Result<Command, Problem> {
 }
 
 fn explain(home: &Home, problem: Problem) -> Problem {
-    match home.major() {
-        Ok(major) if problem.0.contains("unsupported version") => Problem::new(format!(
-            "{problem}; the dump is from a newer pg_dump than this database's PostgreSQL {major}, \
+    match (home.major(), &problem) {
+        (Ok(major), Problem::Program { log, .. }) if log.contains("unsupported version") => {
+            Problem::Refused(format!(
+                "{problem}; the dump is from a newer pg_dump than this database's PostgreSQL {major}, \
              so restore it into a database of that version"
-        )),
+            ))
+        }
         _ => problem,
     }
 }
 
 pub fn file_error(error: io::Error) -> Problem {
-    Problem::because("the restore script cannot be written", error)
+    Problem::io("the restore script cannot be written", error)
 }
 
 #[cfg(test)]

@@ -93,7 +93,8 @@ fn script(statements: &str) -> String {
 }
 
 fn parse(line: &str) -> Result<(String, Digest)> {
-    Ok(serde_json::from_str(line).map_err(|error| Problem::because("an invalid result", error))?)
+    Ok(serde_json::from_str(line)
+        .map_err(|error| Problem::Unexpected(format!("an invalid result: {error}")))?)
 }
 
 fn mismatch(table: &Table, condition: &str) -> ImportError {

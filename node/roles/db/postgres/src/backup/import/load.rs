@@ -117,9 +117,8 @@ impl Load<'_> {
             Err(problem) = run(dump) => return Err(ImportError::Source(problem)),
             loaded = with_reports(load, report) => loaded,
         };
-        // `psql` exits with 3 after an error in its script, and with 2 if it loses the server.
-        loaded.map_err(|problem| match problem.0.split_once("(exit status: 3): ") {
-            Some((_, why)) => ImportError::refused(
+        loaded.map_err(|problem| match problem.script_error() {
+            Some(why) => ImportError::refused(
                 "the dump cannot be loaded",
                 why,
                 "correct the cause, then try again",
@@ -146,7 +145,9 @@ async fn create_slot(source: &mut Source<'_>) -> Result<String, ImportError> {
         FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
         WHERE pubname = current_setting('rung.import')";
     if let Some(table) = source.values::<String>(unpublished).await?.pop() {
-        return Err(ImportError::Source(Problem::new(format!("{table} was created meanwhile"))));
+        return Err(ImportError::Source(Problem::Unexpected(format!(
+            "{table} was created meanwhile"
+        ))));
     }
     source.value("SELECT pg_export_snapshot()").await
 }

@@ -90,9 +90,8 @@ impl Source<'_> {
         let _server = temporary_server(home, database, major, REHEARSAL_SETTINGS).await?;
         // A starting server removes it.
         home.write(SERVICE_FILE, &self.service.definition)?;
-        let file = |name| {
-            File::create_new(home.path().join(name)).map_err(|it| Problem::because(name, it))
-        };
+        let file =
+            |name| File::create_new(home.path().join(name)).map_err(|it| Problem::io(name, it));
         let keep_roles = options.keep_roles || !self.restricted_roles().await?.is_empty();
         let options = &ImportOptions { keep_roles, ..options.clone() };
         let (files, progress) = ([file("dump")?, file("script")?], &watch::Sender::default());

@@ -27,7 +27,7 @@ pub struct Psql {
 
 impl Psql {
     pub async fn open(mut psql: Command) -> Result<Self, Problem> {
-        let broken = |error: io::Error| Problem::because("a pipe to psql failed", error);
+        let broken = |error: io::Error| Problem::io("a pipe to psql failed", error);
         let (stdin, input) = io::pipe().map_err(broken)?;
         let (output, stdout) = io::pipe().map_err(broken)?;
         psql.args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse"]);
@@ -46,17 +46,19 @@ impl Psql {
 
     /// The lines that a script prints. Strings from outside must be in a [`super::literal`].
     pub async fn run(&mut self, script: &str, limit: Duration) -> Result<Vec<String>, Problem> {
-        let mut process = self.process.take().ok_or_else(|| Problem::new("psql has exited"))?;
+        let mut process = self.process.take().ok_or(Problem::Unavailable("psql has exited"))?;
         let exchange = async {
             if let Ok(lines) = self.exchange(script).await {
                 return Ok(lines);
             }
-            let Ok(Err(Problem(error))) = (&mut process).await else {
-                return Err(Problem::new("psql has exited"));
-            };
-            Err(Problem::new(error.split_once("): ").map_or(&*error, |(_program, log)| log)))
+            Err(match (&mut process).await {
+                Ok(Err(Problem::Program { log, .. })) => Problem::Sql(log),
+                Ok(Err(problem)) => problem,
+                _ => Problem::Unavailable("psql has exited"),
+            })
         };
-        let silence = |_| Problem::new(format!("no complete response in {} s", limit.as_secs()));
+        let silence =
+            |_| Problem::Timeout(format!("no complete response in {} s", limit.as_secs()));
         let lines = timeout(limit, exchange).await.map_err(silence)??;
         self.process = Some(process);
         Ok(lines)

@@ -110,7 +110,7 @@ impl Service {
             writeln!(file, "*:*:*:*:{}", password.replace('\\', r"\\").replace(':', r"\:"))?;
             give(&passfile, account)
         };
-        write_password().map_err(|error| Problem::because(passfile.display(), error))?;
+        write_password().map_err(|error| Problem::io(passfile.display(), error))?;
         let mut definition = format!(
             "[source]\n{address}passfile={}\ngssencmode=disable\nconnect_timeout=10\n\
              keepalives_idle=10\nkeepalives_interval=5\nkeepalives_count=4\n",
@@ -194,7 +194,9 @@ impl Source<'_> {
     ) -> Result<Vec<T>, ImportError> {
         let lines = self.run(&format!("SELECT to_jsonb(value) FROM ({query}) q (value);")).await?;
         let values: Result<_, _> = lines.iter().map(|line| serde_json::from_str(line)).collect();
-        values.map_err(|error| ImportError::Source(Problem::because("an invalid result", error)))
+        values.map_err(|error| {
+            ImportError::Source(Problem::Unexpected(format!("an invalid result: {error}")))
+        })
     }
 
     pub(super) async fn value<T: DeserializeOwned>(
@@ -202,7 +204,7 @@ impl Source<'_> {
         query: &str,
     ) -> Result<T, ImportError> {
         let value = self.values(query).await?.pop();
-        value.ok_or_else(|| ImportError::Source(Problem::new("an empty result")))
+        value.ok_or_else(|| ImportError::Source(Problem::Unexpected("an empty result".into())))
     }
 
     /// As [`crate::Origin::restricted`].
@@ -231,7 +233,7 @@ impl Source<'_> {
         let deadline = Instant::now() + EXIT_TIMEOUT;
         while let Some(pid) = self.values::<u32>(query).await?.pop() {
             if Instant::now() > deadline {
-                return Err(ImportError::Source(Problem::new(format!(
+                return Err(ImportError::Source(Problem::Timeout(format!(
                     "session {pid} did not exit"
                 ))));
             }

@@ -93,8 +93,7 @@ impl<'a> Target<'a> {
         service: &Service,
         schema: &Schema,
     ) -> Result<(), Problem> {
-        let schema =
-            serde_json::to_string(schema).map_err(|error| Problem::new(error.to_string()))?;
+        let schema = serde_json::to_string(schema).map_err(Problem::interrupted)?;
         let since_16 = match self.home.major()? {
             15 => "",
             _ => ", run_as_owner = true, password_required = false",
@@ -116,11 +115,12 @@ impl<'a> Target<'a> {
     /// A column of the one row that holds the import's state.
     pub(super) async fn stored<T: DeserializeOwned>(&self, column: &str) -> Result<T, Problem> {
         let json: String = self.admin.value(&format!("SELECT {column} FROM {STATE}")).await?;
-        serde_json::from_str(&json).map_err(|error| Problem::because("the stored state", error))
+        serde_json::from_str(&json)
+            .map_err(|error| Problem::Damaged(format!("the stored state: {error}")))
     }
 
     pub(super) async fn store(&self, column: &str, value: &impl Serialize) -> Result<(), Problem> {
-        let json = serde_json::to_string(value).map_err(|error| Problem::new(error.to_string()))?;
+        let json = serde_json::to_string(value).map_err(Problem::interrupted)?;
         let script = format!(
             "ALTER TABLE {STATE} ADD IF NOT EXISTS {column} text; UPDATE {STATE} SET {column} = {}",
             literal(&json)
@@ -187,8 +187,10 @@ impl<'a> Target<'a> {
         let file = self.home.path().join(APPLY_ERROR_FILE);
         let why = fs::read_to_string(&file).unwrap_or_else(|_| "see the source's log".to_owned());
         let _ = fs::remove_file(file);
-        Problem::because("the subscription cannot receive or apply the source's changes", why)
-            .into()
+        Problem::Sql(format!(
+            "the subscription cannot receive or apply the source's changes: {why}"
+        ))
+        .into()
     }
 
     /// The position in the source's WAL up to which all changes are committed here. The worker

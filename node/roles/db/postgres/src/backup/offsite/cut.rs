@@ -89,8 +89,8 @@ impl PositionProbe {
             })
         };
         let point = self.0.rows(POSITION).await?.pop().and_then(parse);
-        let point = point.ok_or_else(|| Problem::new("a distributed transaction is in doubt"))?;
-        lease.holds().then_some(point).ok_or_else(|| Problem::new("its primary has no lease"))
+        let point = point.ok_or(Problem::Unavailable("a distributed transaction is in doubt"))?;
+        lease.holds().then_some(point).ok_or(Problem::Unavailable("its primary has no lease"))
     }
 }
 
@@ -141,7 +141,8 @@ impl Cut {
         let query = format!("{PAUSE_COMMITS}; {list}");
         let (ms, rows) = (now_ms(), admin.rows(&query).await?.concat());
         let numbers = rows.iter().map(|number| number.parse()).collect::<Result<Vec<u32>, _>>();
-        let mut workers = numbers.map_err(|_| Problem::new("Citus lists an unknown worker"))?;
+        let mut workers =
+            numbers.map_err(|_| Problem::Unexpected("Citus lists an unknown worker".into()))?;
         workers.retain(|number| *number != 0);
         let requests: Vec<F> = workers.iter().map(|number| position(*number)).collect();
         let points = futures_util::future::try_join_all(requests).await?;
@@ -151,7 +152,7 @@ impl Cut {
         admin
             .ask("COMMIT")
             .await
-            .map_err(|why| Problem::because("the shards responded too late", why))?;
+            .map_err(|why| Problem::Timeout(format!("the shards responded too late: {why}")))?;
         Ok(Self { ms, citus, shards })
     }
 

@@ -199,7 +199,7 @@ impl DownloadedBackup {
     pub async fn replay(self) -> Result<Replayed, Problem> {
         let replayed = Replayed::start(&self.scratch, &self.database, &self.recovery).await?;
         let wal = self.scratch.path().join("wal");
-        fs::remove_dir_all(&wal).map_err(|error| Problem::because(wal.display(), error))?;
+        fs::remove_dir_all(&wal).map_err(|error| Problem::io(wal.display(), error))?;
         Ok(replayed)
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn refresh(admin: &Admin) -> Result<(), Problem> {
     admin.ask(USE_APP_SEARCH_PATH).await?;
     admin.ask("SET citus.enable_ddl_propagation = off").await?;
     for statement in &[set, indexes.concat(), reset, versions.concat()].concat() {
-        admin.ask_long(statement).await.map_err(|problem| Problem::because(statement, problem))?;
+        admin.ask_long(statement).await.map_err(|problem| problem.context(statement))?;
     }
     admin.ask("SET search_path = pg_catalog; RESET citus.enable_ddl_propagation").await.map(drop)
 }

@@ -17,7 +17,7 @@ const MAX_PIECE_BYTES: u64 = 64 << 10;
 
 /// Hashes a plain dump of the database, and the defaults of its sessions.
 pub(super) async fn of(home: &Home, database: &str) -> Result<String, Problem> {
-    let failed = |error: io::Error| Problem::because("the dump cannot be read", error);
+    let failed = |error: io::Error| Problem::io("the dump cannot be read", error);
     let (reader, writer) = io::pipe().map_err(failed)?;
     let mut dump = program(home, "pg_dump", &home.run())?;
     dump.args(["--no-subscriptions", "-d", database]).stdout(writer);

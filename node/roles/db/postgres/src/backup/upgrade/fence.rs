@@ -78,7 +78,7 @@ pub(super) fn guard(database: &str, token: FenceToken) -> String {
 /// Checks that a server is fenced, and that it is still the primary.
 pub(super) async fn confirm_fenced(admin: &Admin) -> Result<(), Problem> {
     if !admin.is_fenced().await? {
-        return Err(Problem::new("the old version accepts writes"));
+        return Err(Problem::Unexpected("the old version accepts writes".into()));
     }
     admin.confirm_primary().await
 }
@@ -124,7 +124,7 @@ async fn terminate(admin: &Admin, sessions: &str) -> Result<(), Problem> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Problem::new("a session did not exit"))
+    Err(Problem::Timeout("a session did not exit".into()))
 }
 
 impl Admin {
@@ -139,7 +139,9 @@ impl Admin {
     /// Returns when a majority of the replicas has all of this server's WAL.
     pub(crate) async fn confirm_primary(&self) -> Result<(), Problem> {
         let confirmed = timeout(TIMEOUT, self.settle(0)).await;
-        confirmed.map_err(|_| Problem::new("no majority of the replicas confirms its commits"))?
+        confirmed.map_err(|_| {
+            Problem::Timeout("no majority of the replicas confirms its commits".into())
+        })?
     }
 }
 

@@ -76,7 +76,7 @@ impl Life {
         let is_retired = self.is_retired;
         let Self { running: Some(running), report, tuning, config, health, resigned, .. } = self
         else {
-            return Err(Problem::new("its server is not running"));
+            return Err(Problem::Unavailable("its server is not running"));
         };
         let (admin, waits) = (running.admin(&home).await?, running.waits());
         let started = running.started_with().clone();
@@ -150,7 +150,7 @@ impl Life {
                 say(report, now);
                 tokio::select! {
                     changed = voters.changed() => {
-                        changed.map_err(|_| Problem::new("the Raft group has stopped"))?;
+                        changed.map_err(|_| Problem::Unavailable("the Raft group has stopped"))?;
                     }
                     () = rung_sched::tick(LOOK) => {}
                 }
@@ -170,7 +170,7 @@ impl Life {
         if let Some(running) = self.running.take() {
             running.kill().await;
         }
-        Err(Problem::new("its server accepts no new connections"))
+        Err(Problem::Unavailable("its server accepts no new connections"))
     }
 
     /// Leaves the lead to a replica, which has less to replay than a server that has crashed.
@@ -222,7 +222,7 @@ impl CommitWatch {
 async fn unless_hung<T>(query: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     timeout(rung_sched::stretch(HANGS), query)
         .await
-        .map_err(|_| Problem::new("its server is unresponsive"))?
+        .map_err(|_| Problem::Timeout("its server is unresponsive".into()))?
 }
 
 /// Returns when the server stops responding. It uses a connection of its own, since the main one

@@ -61,7 +61,7 @@ impl Life {
             // The server would retry forever, and after a rewind accept no connections meanwhile.
             () = lacks_log => {
                 self.health.request_rebuild();
-                Err(Problem::new("the primary has removed WAL that this replica needs"))
+                Err(Problem::Damaged("the primary has removed WAL that this replica needs".into()))
             }
         }
     }
@@ -123,7 +123,7 @@ impl Life {
                         && has_spare(&primary).await
                     {
                         health.request_rebuild();
-                        return Err(Problem::new(Defect::Damage.to_string()).into());
+                        return Err(Problem::Damaged(Defect::Damage.to_string()).into());
                     }
                     // A restart would erase the server's own record.
                     if !home.is_damaged() {
@@ -225,7 +225,7 @@ impl Life {
             Ok(()) | Err(rejoin::Error::Failed(_)) => self.health.reset(),
         }
         self.close_gate().await?;
-        repaired.map_err(|error| Problem::new(error.to_string()))
+        repaired.map_err(Problem::interrupted)
     }
 
     /// The position of a standby whose gate is closed, once it has replayed all its WAL. `None`
@@ -305,9 +305,9 @@ async fn wake_soon(home: &Home) {
 }
 
 fn still_replaying() -> Problem {
-    Problem::new("it is still replaying its WAL")
+    Problem::Unavailable("it is still replaying its WAL")
 }
 
 fn not_running() -> Problem {
-    Problem::new("its server is not running")
+    Problem::Unavailable("its server is not running")
 }

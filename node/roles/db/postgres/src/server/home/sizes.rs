@@ -126,7 +126,8 @@ impl Home {
     /// `records` its sample.
     pub(crate) async fn check_sizes(&self, server: &Admin, records: bool) -> Result<(), Problem> {
         let [oid, name, ..] = &server.rows(DATABASE).await?.concat()[..] else { return Ok(()) };
-        let database = oid.parse().map_err(|error| Problem::because(oid, error))?;
+        let database =
+            oid.parse().map_err(|error| Problem::Unexpected(format!("{oid}: {error}")))?;
         let position = server.value(POSITION).await?;
         let (may_truncate, home) = (server.ask(MAY_TRUNCATE).await?.is_some(), self.clone());
         let (previous, known, (redo, sizes)) = blocking(move || {
@@ -184,7 +185,7 @@ impl Admin {
         let marker = format!("SELECT size FROM pg_stat_file('../{TRUNCATED}', true)");
         let problem = "the primary has a truncated file, which its node's log names; unless an \
                        intact replica takes over, REINDEX the index or run `ctl backup restore`";
-        self.ask(&marker).await?.map_or(Ok(()), |_| Err(Problem::new(problem)))
+        self.ask(&marker).await?.map_or(Ok(()), |_| Err(Problem::Damaged(problem.to_owned())))
     }
 }
 
@@ -192,5 +193,5 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Problem> {
     let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other).flatten();
-    done.map_err(|error| Problem::because("the sizes of the files cannot be checked", error))
+    done.map_err(|error| Problem::io("the sizes of the files cannot be checked", error))
 }
