@@ -8,11 +8,11 @@ use std::process::ExitStatus;
 const SCRIPT_FAILED: i32 = 3;
 
 /// Why a server does not run, or a request to it has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Problem {
     /// An operation on a file, a pipe or a process failed.
-    #[error("{what}: {source}")]
-    Io { what: String, source: io::Error },
+    #[error("{what}: {why}")]
+    Io { what: String, kind: io::ErrorKind, why: String },
     /// A program exited with an error. `log` has its last lines.
     #[error("{program} failed ({status}): {log}")]
     Program { program: String, status: ExitStatus, log: String },
@@ -24,7 +24,7 @@ pub enum Problem {
     Sql(String),
     /// A connection, a task or another node failed.
     #[error("{0}")]
-    Interrupted(Box<dyn std::error::Error + Send + Sync>),
+    Interrupted(String),
     #[error("{0}")]
     Timeout(String),
     /// The server or its group is not in the required state. A later attempt may succeed.
@@ -47,12 +47,12 @@ pub enum Problem {
 }
 
 impl Problem {
-    pub fn io(what: impl Display, source: io::Error) -> Self {
-        Self::Io { what: what.to_string(), source }
+    pub fn io(what: impl Display, error: io::Error) -> Self {
+        Self::Io { what: what.to_string(), kind: error.kind(), why: error.to_string() }
     }
 
-    pub fn interrupted(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
-        Self::Interrupted(error.into())
+    pub fn interrupted(error: impl Display) -> Self {
+        Self::Interrupted(error.to_string())
     }
 
     #[must_use]

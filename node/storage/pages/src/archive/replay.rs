@@ -319,7 +319,7 @@ impl Replay {
         Ok(())
     }
 
-    fn damaged(&self, file: &EntriesFile, offset: u64, what: FormatError) -> ArchiveError {
+    fn damaged(&self, file: &EntriesFile, offset: u64, what: impl ToString) -> ArchiveError {
         let before = Some((self.at_ms, self.store.position().sequence));
         ArchiveError::Damaged { file: file.path.clone(), offset, what: what.to_string(), before }
     }

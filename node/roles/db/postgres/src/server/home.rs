@@ -404,7 +404,7 @@ mod tests {
     fn a_path_that_no_socket_can_have_is_refused_before_anything_is_made() {
         let top = tempfile::tempdir().unwrap();
         let home = Home::new(top.path().join("x".repeat(100)));
-        assert!(home.prepare().unwrap_err().0.contains("too long"));
+        assert!(home.prepare().unwrap_err().to_string().contains("too long"));
         assert!(!home.path().exists());
     }
 

@@ -110,7 +110,7 @@ mod tests {
         let versions = [version(15), version(17)];
         assert_eq!(newest(&versions), Ok(&versions[1]));
         assert_eq!(version_of(15, &versions), Ok(&versions[0]));
-        assert!(version_of(16, &versions).unwrap_err().0.contains("PostgreSQL 16"));
+        assert!(version_of(16, &versions).unwrap_err().to_string().contains("PostgreSQL 16"));
         assert!(newest(&[]).is_err());
     }
 

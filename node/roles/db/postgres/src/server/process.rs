@@ -149,7 +149,7 @@ pub async fn run_with(
     match (&mut child.0.exited).await {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(Problem::Program { program: name, status, log: said.text() }),
-        Err(error) => Err(Problem::io(name, error)),
+        Err(error) => Err(Problem::interrupted(error).context(name)),
     }
 }
 
@@ -222,7 +222,7 @@ mod tests {
     #[tokio::test]
     async fn what_fails_says_why() {
         assert_eq!(run(shell("exit 0")).await, Ok(()));
-        let why = run(shell("echo a >&2; echo full >&2; exit 3")).await.unwrap_err().0;
+        let why = run(shell("echo a >&2; echo full >&2; exit 3")).await.unwrap_err().to_string();
         assert!(why.starts_with("/bin/sh failed") && why.ends_with("a; full"), "{why}");
     }
 

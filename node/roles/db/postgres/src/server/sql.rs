@@ -305,7 +305,7 @@ fn hangs() -> Problem {
 fn described(error: &tokio_postgres::Error) -> Problem {
     match error.as_db_error() {
         Some(said) => Problem::Sql(said.message().to_owned()),
-        None => Problem::interrupted(error.to_string()),
+        None => Problem::interrupted(error),
     }
 }
 
