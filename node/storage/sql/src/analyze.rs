@@ -9,6 +9,7 @@ mod casts;
 mod delete;
 mod expression;
 mod from;
+pub(crate) mod generic_plan;
 mod insert;
 mod like;
 mod locking;
@@ -16,6 +17,7 @@ mod names;
 mod operators;
 mod ordering;
 mod plan;
+pub(crate) mod probe;
 mod query;
 mod resolve;
 mod returning;
@@ -24,11 +26,10 @@ mod select;
 mod snapshot;
 mod subquery;
 mod table_functions;
+mod top_rows;
 mod translate;
-mod types;
 mod update;
 mod volatile;
-pub(crate) mod window_functions;
 mod with;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,7 @@ use sqlparser::tokenizer::Location;
 
 use crate::context::Context;
 use crate::parse::Arbiter;
+pub(crate) use crate::parse::types::type_use;
 use crate::result::ResultColumn;
 use crate::{Catalog, PgType, Relation, SqlError, SqlState, TypeUse};
 use casts::Conversion;
@@ -48,7 +50,6 @@ pub(crate) use plan::{LiftedValue, Plan, Tag, plan};
 use query::NamedQuery;
 use scope::{Place, Relations, Scope, ScopeRelation};
 pub(crate) use translate::unnested;
-pub(crate) use types::type_use;
 
 /// Queries and expressions within each other; the parser has its own bound.
 const MAXIMUM_DEPTH: usize = 600;
@@ -64,7 +65,7 @@ pub(crate) struct Analyzer<'a> {
     /// See [`Plan::likes`].
     likes: BTreeSet<(String, String)>,
     /// Of the query that was completed last, which finally is the outermost one.
-    top_rows: Option<crate::executor::TopRows>,
+    top_rows: Option<top_rows::TopRows>,
     alias_count: usize,
     named_queries: Vec<NamedQuery>,
     depth: usize,
@@ -283,7 +284,7 @@ impl<'a> Analyzer<'a> {
     }
 
     fn system_relation(&mut self, schema: &str, name: &str) -> Option<Arc<Relation>> {
-        let found = crate::system::find(Some(schema), name)?;
+        let found = crate::catalog::system_relations::find(Some(schema), name)?;
         Some(found.relation.clone())
     }
 

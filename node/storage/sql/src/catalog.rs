@@ -5,13 +5,21 @@
 //! the table `_rung_relations`, written by the same transaction as the change, so
 //! that it travels to replicas with the pages.
 
+pub(crate) mod declared;
+pub(crate) mod mentions;
+pub(crate) mod oids;
+pub(crate) mod regex_indexes;
+pub(crate) mod shard_key;
+pub(crate) mod shard_keys;
+pub(crate) mod system_relations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::PgType;
-use crate::schema::declared::Declared;
+use crate::{Identity, PgType, TypeUse};
+use declared::Declared;
 
 /// Every relation of one database at one version. There is one schema, `public`.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +33,7 @@ pub struct Catalog {
     pub shard: Option<u16>,
     /// Its rows are in a database of PostgreSQL by now: nobody reads or writes them here.
     pub has_moved: bool,
-    pub(crate) regex_indexes: crate::executor::RegexIndexes,
+    pub(crate) regex_indexes: regex_indexes::RegexIndexes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -120,49 +128,6 @@ impl Catalog {
     }
 }
 
-/// A type with its modifier, such as the length of a varchar.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct TypeUse {
-    pub base: PgType,
-    /// PostgreSQL's atttypmod, -1 for none.
-    pub modifier: i32,
-}
-
-impl TypeUse {
-    /// The modifier of an array that clients know as int2vector or oidvector, which
-    /// some columns of the system catalog are: its text has no braces.
-    pub(crate) const VECTOR: i32 = -2;
-    /// The modifier of a vector that was cast to an array. Its subscripts still begin at 0.
-    pub(crate) const ZERO_BASED: i32 = -3;
-
-    pub(crate) fn is_vector(&self) -> bool {
-        matches!(self.base, PgType::Array(_)) && self.modifier == Self::VECTOR
-    }
-
-    /// By which an array's elements are counted.
-    pub(crate) fn first_subscript(&self) -> i32 {
-        i32::from(!self.is_vector() && self.modifier != Self::ZERO_BASED)
-    }
-
-    /// The type's OID as clients are told.
-    pub fn oid(&self) -> u32 {
-        match &self.base {
-            PgType::Array(element) if self.is_vector() => match element.as_ref() {
-                PgType::Int2 => 22,
-                _ => 30,
-            },
-            base => base.oid(),
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Identity {
-    Always,
-    ByDefault,
-}
-
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Column {
     pub name: String,
@@ -239,6 +204,13 @@ pub struct Index {
     pub predicate: Option<String>,
 }
 
+impl Index {
+    /// Whether it indexes the slots of a shard key, which clients do not see.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.keys.iter().any(|key| key.starts_with("rung_slot"))
+    }
+}
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Sequence {
     pub oid: u32,
@@ -251,4 +223,14 @@ pub struct Sequence {
     pub cycle: bool,
     /// Table and column that own it.
     pub owned_by: Option<(String, String)>,
+}
+
+/// An index key's expression, and whether it descends. Where nulls stand in an index
+/// does not show in SQLite: it sorts those of a query as the query says.
+pub(crate) fn split_key(key: &str) -> (&str, bool) {
+    let key = key.strip_suffix(" NULLS FIRST").or(key.strip_suffix(" NULLS LAST")).unwrap_or(key);
+    match key.strip_suffix(" DESC") {
+        Some(expression) => (expression, true),
+        None => (key, false),
+    }
 }

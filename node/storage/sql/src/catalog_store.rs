@@ -4,6 +4,9 @@
 //! JSON text each), `_rung_sequences` (with their values). They change in the same
 //! transaction as what they describe.
 
+pub(crate) mod reload;
+pub(crate) mod shard;
+
 use std::sync::Arc;
 
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -72,8 +75,9 @@ pub fn load_catalog(connection: &Connection) -> Result<Catalog, SqlError> {
     if version == 0 {
         return Ok(catalog);
     }
-    catalog.shard = crate::sharding::shard_number(connection)?;
-    catalog.regex_indexes = crate::executor::RegexIndexes::load(connection).map_err(store_error)?;
+    catalog.shard = shard::shard_number(connection)?;
+    catalog.regex_indexes =
+        crate::catalog::regex_indexes::RegexIndexes::load(connection).map_err(store_error)?;
     catalog.has_moved = moved_by(connection)?.is_some();
     let mut statement =
         connection.prepare_cached("SELECT name, body FROM _rung_relations").map_err(store_error)?;
@@ -198,7 +202,7 @@ pub(crate) fn save(
     save_sequences(connection, before, after)?;
     if before.shard.is_some() {
         // Before a new serial column is filled.
-        crate::sharding::keep_sequences_apart(connection, after)?;
+        shard::keep_sequences_apart(connection, after)?;
     }
     run(connection, "UPDATE _rung_meta SET value = value + 1 WHERE key = 'version'", params![])
 }

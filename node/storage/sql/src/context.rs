@@ -1,5 +1,7 @@
 //! What a statement knows of the session that it runs for.
 
+pub(crate) mod coordination;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,8 +10,8 @@ use rusqlite::types::Value;
 
 use crate::TimeZone;
 use crate::advisory::SessionLocks;
-use crate::sharding::coordination::Coordination;
 use crate::tape::Recorder;
+use coordination::Coordination;
 
 /// The session, the moment and the place that a statement runs in. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -10,7 +10,6 @@ mod copy_split;
 mod copy_text;
 mod deferred;
 mod errors;
-mod generic_plan;
 mod guards;
 mod keys;
 mod lifted;
@@ -18,7 +17,6 @@ mod like_ranges;
 mod plans;
 mod regex_indexes;
 mod run;
-mod top_rows;
 mod touched;
 
 use std::sync::Arc;
@@ -29,9 +27,7 @@ use rusqlite::config::DbConfig;
 pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
 pub(crate) use copy_text::write_text as write_copy_text;
-pub(crate) use generic_plan::GenericPlan;
-pub(crate) use regex_indexes::RegexIndexes;
-pub(crate) use top_rows::{SortKey, TopRows};
+
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};
@@ -457,7 +453,7 @@ impl Executor {
         self.schema_changed();
         let mut complete = complete?;
         if catalog.shard == Some(0) && !context.is_internal && statement.changes_schema() {
-            sharding::log_change(&self.connection, statement.text())?;
+            catalog_store::shard::log_change(&self.connection, statement.text())?;
         }
         complete.effects = std::mem::take(&mut self.context.lock().effects);
         Ok(complete)

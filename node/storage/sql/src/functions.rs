@@ -23,12 +23,14 @@ mod numeric_math;
 mod numerics;
 mod patterns;
 mod session;
+mod system;
 mod table_module;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod text;
 mod to_char;
+pub(crate) mod windows;
 
 use rusqlite::Connection;
 
@@ -36,7 +38,6 @@ use crate::SharedContext;
 use crate::signature::{FunctionKind, Lines};
 
 pub(crate) use failure::{raise, recognise};
-pub(crate) use hash::hash as hash_of_bytes;
 
 /// All that there is, by kind.
 pub(crate) const TABLES: &[(FunctionKind, Lines)] = &[
@@ -62,8 +63,8 @@ pub(crate) const TABLES: &[(FunctionKind, Lines)] = &[
     (FunctionKind::Scalar, to_char::FUNCTIONS),
     (FunctionKind::Scalar, numerics::FUNCTIONS),
     (FunctionKind::Scalar, math::FUNCTIONS),
-    (FunctionKind::Scalar, crate::system::FUNCTIONS),
-    (FunctionKind::Table, crate::system::TABLE_FUNCTIONS),
+    (FunctionKind::Scalar, system::FUNCTIONS),
+    (FunctionKind::Table, system::TABLE_FUNCTIONS),
     (FunctionKind::Table, tables::FUNCTIONS),
     (FunctionKind::Aggregate, aggregates::NATIVE),
     (FunctionKind::Aggregate, aggregates::SUMS),

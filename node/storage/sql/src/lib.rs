@@ -41,21 +41,20 @@ mod walk;
 use rung_sqlite as _;
 
 pub use catalog::{
-    Catalog, Column, Constraint, ConstraintKind, Identity, Index, Relation, RelationKind,
-    RowFormat, Sequence, TypeUse,
+    Catalog, Column, Constraint, ConstraintKind, Index, Relation, RelationKind, RowFormat, Sequence,
 };
 pub use catalog_store::{install, load_catalog, load_version};
 pub use context::{Context, Effects, SharedContext};
 pub use executor::{CopyIn, CopyRow, CopySplit, Executor, Written};
 pub use parse::parse;
-pub use pg_type::PgType;
+pub use pg_type::{PgType, TypeUse};
 pub use result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
 pub use row_locks::{Footprint, Lock};
 pub use rung_sql_common::{SqlError, SqlState};
 pub use script::ScriptError;
 pub use statement::{
     AdvisoryUse, Control, CopyCommand, CopyDirection, CopyFormat, CopyHeader, CopySource, Discard,
-    FetchDirection, Isolation, Kind, SessionCommand, Statement, TransactionModes,
+    FetchDirection, Identity, Isolation, Kind, SessionCommand, Statement, TransactionModes,
 };
 pub use system::SequenceValues;
 pub use tape::Tape;

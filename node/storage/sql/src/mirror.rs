@@ -17,7 +17,7 @@ pub use tracker::{ChangedRows, Interruption, Tracker};
 use tracker::{Keys, Table};
 
 use crate::executor::write_copy_text;
-use crate::schema::names::quote;
+use crate::parse::names::quote;
 use crate::script::{HEAD, ScriptError};
 use crate::system::{encode_with_names, type_text};
 use crate::{

@@ -14,12 +14,14 @@ mod kind;
 mod limits;
 mod literals;
 mod memo;
+pub(crate) mod names;
 mod references;
 mod rewrite;
 mod schema;
 mod session;
 mod shape;
 mod tokens;
+pub(crate) mod types;
 
 use std::time::Duration;
 
@@ -241,6 +243,9 @@ fn tokens_of(text: &str, positions: &Positions<'_>) -> Result<Vec<TokenWithSpan>
         failure
     })
 }
+
+/// The relation in a locking clause that only marks the next clause as its weaker form.
+pub(crate) const WEAKER_LOCK: &str = "_rung_weaker_lock";
 
 #[cfg(test)]
 mod tests {

@@ -58,3 +58,74 @@ pub enum PgType {
     /// A row of a function as one value: the names and types of its fields.
     Record(Vec<(String, PgType)>),
 }
+
+/// A type with its modifier, such as the length of a varchar.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TypeUse {
+    pub base: PgType,
+    /// PostgreSQL's atttypmod, -1 for none.
+    pub modifier: i32,
+}
+
+impl TypeUse {
+    /// The modifier of an array that clients know as int2vector or oidvector, which
+    /// some columns of the system catalog are: its text has no braces.
+    pub(crate) const VECTOR: i32 = -2;
+    /// The modifier of a vector that was cast to an array. Its subscripts still begin at 0.
+    pub(crate) const ZERO_BASED: i32 = -3;
+
+    pub(crate) fn is_vector(&self) -> bool {
+        matches!(self.base, PgType::Array(_)) && self.modifier == Self::VECTOR
+    }
+
+    /// By which an array's elements are counted.
+    pub(crate) fn first_subscript(&self) -> i32 {
+        i32::from(!self.is_vector() && self.modifier != Self::ZERO_BASED)
+    }
+
+    /// The type's OID as clients are told.
+    pub fn oid(&self) -> u32 {
+        match &self.base {
+            PgType::Array(element) if self.is_vector() => match element.as_ref() {
+                PgType::Int2 => 22,
+                _ => 30,
+            },
+            base => base.oid(),
+        }
+    }
+}
+
+/// SQLite's type for values of a type, and the collation that it has in every release.
+pub(crate) fn storage(data_type: &PgType) -> (&'static str, Option<&'static str>) {
+    match data_type {
+        PgType::Bool
+        | PgType::Int2
+        | PgType::Int4
+        | PgType::Int8
+        | PgType::Oid
+        | PgType::Regclass
+        | PgType::Regtype
+        | PgType::Regproc
+        | PgType::Regnamespace
+        | PgType::Date
+        | PgType::Time
+        | PgType::Timestamp
+        | PgType::Timestamptz => ("INTEGER", None),
+        PgType::Float4 | PgType::Float8 => ("REAL", None),
+        PgType::Bytea => ("BLOB", None),
+        PgType::Numeric => ("TEXT", Some("rung_numeric")),
+        PgType::Interval => ("TEXT", Some("rung_interval")),
+        PgType::Char => ("TEXT", Some("RTRIM")),
+        PgType::Text
+        | PgType::Varchar
+        | PgType::Name
+        | PgType::InternalChar
+        | PgType::Json
+        | PgType::Jsonb
+        | PgType::Uuid
+        | PgType::Void
+        | PgType::Unknown
+        | PgType::Array(_)
+        | PgType::Record(_) => ("TEXT", None),
+    }
+}

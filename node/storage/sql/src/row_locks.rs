@@ -97,9 +97,6 @@ impl Footprint {
     }
 }
 
-/// The relation in a locking clause that only marks the next clause as its weaker form.
-pub(crate) const WEAKER_LOCK: &str = "_rung_weaker_lock";
-
 /// Added to the modes in a call of `rung_lock`.
 pub(crate) const NOWAIT: u16 = 1 << 15;
 

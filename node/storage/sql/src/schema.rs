@@ -13,12 +13,11 @@ mod commands;
 mod comments;
 mod constraints;
 mod create_table;
-pub(crate) mod declared;
 mod drop;
 mod errors;
 mod indexes;
 mod maintenance;
-pub(crate) mod names;
+mod names;
 mod objects;
 mod rename;
 mod row_format;
@@ -36,14 +35,13 @@ mod views;
 use rusqlite::Connection;
 use sqlparser::ast::{Query, Select, SelectInto, SetExpr, Statement};
 
-pub(crate) use commands::{ColumnChange, Renamed, SchemaCommand};
 pub(crate) use maintenance::maintain;
-pub(crate) use schema_table::reload;
-pub(crate) use sequences::Options as SequenceOptions;
+
 pub(crate) use upgrade::upgrade;
 
 use crate::catalog_store::{self, store_error};
 use crate::parse::Extras;
+use crate::statement::SchemaCommand;
 use crate::{Catalog, Complete, Context, SqlError, SqlState};
 use change::Change;
 use create_table::Rows;

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 
+use crate::parse::names::quote_if_needed as quoted;
 use crate::result::{Formats, Parameters, ResultColumn, RowSink};
-use crate::schema::names::quote_if_needed as quoted;
 use crate::system::{constraint_text, index_texts, read_by, type_text};
 use crate::{
     Catalog, Column, Context, Executor, Identity, Relation, RelationKind, Sequence, SqlError,

@@ -71,7 +71,7 @@ impl Signatures {
     pub fn get() -> &'static Self {
         static SIGNATURES: OnceLock<Signatures> = OnceLock::new();
         SIGNATURES.get_or_init(|| {
-            let windows = (FunctionKind::Window, crate::analyze::window_functions::FUNCTIONS);
+            let windows = (FunctionKind::Window, crate::functions::windows::FUNCTIONS);
             Self::from_tables(crate::functions::TABLES.iter().chain([&windows]))
         })
     }

@@ -1,5 +1,8 @@
 //! A parsed statement, and what a session must know of it before it is executed.
 
+mod schema_command;
+mod shard_command;
+
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -7,9 +10,12 @@ use std::time::Duration;
 
 use sqlparser::ast;
 
+pub use schema_command::Identity;
+pub(crate) use schema_command::{ColumnChange, Options as SequenceOptions, Renamed, SchemaCommand};
+pub(crate) use shard_command::ShardCommand;
+
 use crate::parse::Extras;
-use crate::schema::SchemaCommand;
-use crate::sharding::ShardCommand;
+
 use crate::{PgType, SqlError, walk};
 
 /// One statement: its text and what was understood of it. Cheap to clone.
@@ -442,7 +448,7 @@ impl Statement {
             Body::Statement(it) if let ast::Statement::AlterTable(it) = &**it => vec![&it.name],
             _ => Vec::new(),
         };
-        tables.into_iter().filter_map(|it| it.0.last()?.as_ident()).map(crate::schema::names::ident)
+        tables.into_iter().filter_map(|it| it.0.last()?.as_ident()).map(crate::parse::names::ident)
     }
 
     /// Whether it leaves another schema behind, and not only other statistics or files.

@@ -137,7 +137,7 @@ pub fn store(connection: &Connection, tables: &[TableStatistics]) -> Result<(), 
         DELETE FROM sqlite_stat4 WHERE tbl NOT IN (SELECT name FROM sqlite_schema)";
     connection.execute_batch(forget_renamed).map_err(store_error)?;
     tables.iter().try_for_each(|table| table.write(connection)).map_err(store_error)?;
-    crate::schema::reload(connection)
+    crate::catalog_store::reload::reload(connection)
 }
 
 /// Samples tables and stores the result.

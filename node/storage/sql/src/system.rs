@@ -10,7 +10,6 @@ mod objects;
 mod oid_names;
 mod privileges;
 mod qualified;
-mod relations;
 mod rows;
 mod sequence_values;
 mod sequences;
@@ -29,11 +28,12 @@ use rusqlite::types::Value;
 
 pub(crate) use definitions::{constraint_text, index_texts};
 pub(crate) use dependencies::read_by;
-pub(crate) use functions::{FUNCTIONS, TABLE_FUNCTIONS, relation_oid, type_text};
-pub(crate) use oid_names::{encode_with_names, resolve_names};
-pub(crate) use relations::find;
+pub(crate) use functions::type_text;
+pub(crate) use oid_names::encode_with_names;
+
 pub use sequence_values::SequenceValues;
 
+use crate::catalog::system_relations as relations;
 use crate::{Catalog, Context, SharedContext};
 use contents::Table;
 

@@ -11,11 +11,13 @@ pub(crate) mod datetime_output;
 pub(crate) mod decode;
 pub(crate) mod encode;
 pub(crate) mod float;
+pub(crate) mod hash;
 pub(crate) mod interval;
 pub(crate) mod interval_input;
 pub(crate) mod json;
 pub(crate) mod numeric;
 mod record;
+pub(crate) mod slots;
 pub(crate) mod style;
 #[cfg(test)]
 mod tests;

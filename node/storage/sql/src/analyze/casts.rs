@@ -230,7 +230,7 @@ impl Analyzer<'_> {
         let plain = TypeUse { base: target.base.clone(), modifier: -1 };
         // Its value depends on when and for whom the statement runs.
         if target.base == T::Regclass {
-            let oid = crate::system::relation_oid(self.catalog, text)?;
+            let oid = crate::catalog::oids::relation_oid(self.catalog, text)?;
             return Ok(Expression::typed(oid.to_string(), target.clone()));
         }
         if target.base.is_named_oid() {
@@ -243,7 +243,7 @@ impl Analyzer<'_> {
             self.cacheable &= !dated;
         }
         let value = decode_text(text.as_bytes(), &plain, self.context)?;
-        let value = crate::system::resolve_names(value, &target.base, self.catalog)?;
+        let value = crate::catalog::oids::resolve_names(value, &target.base, self.catalog)?;
         let sql = Expression::sql(value_literal(&value), target.base.clone());
         Ok(with_modifier(sql, target, why))
     }

@@ -15,8 +15,8 @@ use super::returning::{
     check_assignable, column_named, is_default, is_row_number, no_null, remember,
 };
 use super::scope::{Place, Relations, Scope, ScopeRelation, folded, name_parts};
+use crate::catalog::split_key;
 use crate::parse::{Arbiter, parse_expression};
-use crate::schema::sqlite_text::split_key;
 use crate::{Column, Constraint, ConstraintKind, Relation, SqlError, SqlState, TypeUse, walk};
 
 impl Analyzer<'_> {

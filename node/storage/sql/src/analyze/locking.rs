@@ -7,7 +7,8 @@ use sqlparser::ast::{LockClause, LockType, NonBlock};
 use super::Analyzer;
 use super::expression::quoted_string;
 use super::scope::{Relations, ScopeRelation, name_parts};
-use crate::row_locks::{Lock, NOWAIT, WEAKER_LOCK, unique_keys};
+use crate::parse::WEAKER_LOCK;
+use crate::row_locks::{Lock, NOWAIT, unique_keys};
 use crate::{Column, RelationKind};
 
 impl Analyzer<'_> {

@@ -3,7 +3,7 @@
 use sqlparser::ast::{AccessExpr, Expr, SelectItem, SetExpr, TrimWhereField};
 
 use super::scope::{folded, name_parts};
-use super::types::type_use;
+use crate::parse::types::type_use;
 
 /// None means `?column?`.
 pub(super) fn column_name(expr: &Expr) -> Option<String> {

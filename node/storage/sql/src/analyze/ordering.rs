@@ -9,8 +9,8 @@ use super::Analyzer;
 use super::casts::{Conversion, needs_value};
 use super::expression::{Expression, Form, collated};
 use super::scope::{Scope, folded};
+use super::top_rows::{SortKey, TopRows};
 use super::translate::unnested;
-use crate::executor::{SortKey, TopRows};
 use crate::{Catalog, PgType, SqlError, SqlState};
 
 /// Whether an item sorts downwards, and where nulls go.

@@ -7,8 +7,9 @@ use sqlparser::ast::{self, Query, SetExpr};
 
 use super::Analyzer;
 use super::expression::Lifted;
+use super::generic_plan::GenericPlan;
 use super::query::QueryColumn;
-use crate::executor::{GenericPlan, TopRows};
+use super::top_rows::TopRows;
 use crate::parse::Extras;
 use crate::result::ResultColumn;
 use crate::{Catalog, Context, PgType, Relation, RelationKind, SqlError, SqlState, TypeUse};

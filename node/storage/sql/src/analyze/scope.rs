@@ -1,8 +1,9 @@
 //! Which names a place in a statement can see.
 
-use sqlparser::ast::{Expr, Ident, ObjectName};
+use sqlparser::ast::{Expr, ObjectName};
 
 use super::expression::Origin;
+pub(crate) use crate::parse::names::folded;
 use crate::{SqlError, SqlState, TypeUse};
 
 /// A column of something in FROM.
@@ -232,14 +233,6 @@ impl Relations {
             relation.columns.iter_mut().for_each(|column| column.not_null = false);
         }
         self.visible.iter_mut().for_each(|visible| visible.column.not_null = false);
-    }
-}
-
-/// An identifier as PostgreSQL has it: lower case unless quoted.
-pub(crate) fn folded(ident: &Ident) -> String {
-    match ident.quote_style {
-        Some(_) => ident.value.clone(),
-        None => ident.value.to_lowercase(),
     }
 }
 

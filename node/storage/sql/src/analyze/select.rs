@@ -13,7 +13,7 @@ use super::ordering::{Sorting, check_groupable, check_sortable, ordinal};
 use super::scope::{Grouping, Place, Relations, Scope, VisibleColumn, folded, name_parts};
 use super::table_functions::set_returning;
 use super::volatile::{draws, draws_directly, on_demand, repeatable};
-use crate::schema::sqlite_text::storage;
+use crate::pg_type::storage;
 use crate::{PgType, SqlError, SqlState, TypeUse};
 
 /// A column of a query whose type may still be decided.

@@ -13,8 +13,8 @@ use super::expression::quoted;
 use super::insert::row_key;
 use super::query::QueryText;
 use super::scope::{Scope, folded};
+use crate::catalog::mentions::reached;
 use crate::parse::parse_query;
-use crate::sharding::reached;
 use crate::{ConstraintKind, Relation, SqlError, TypeUse};
 
 /// The snapshot state of one statement.

@@ -9,8 +9,8 @@ use super::operators::{balanced, comparison_type, no_operator};
 use super::query::QueryText;
 use super::scope::{Scope, folded};
 use super::translate::{truth, unnested};
-use super::types::type_use;
 use super::volatile::{draws_directly, fenced, on_demand, refusal};
+use crate::parse::types::type_use;
 use crate::values::array::MAX_DIMENSIONS;
 use crate::{PgType, SqlError, SqlState, TypeUse};
 

@@ -8,8 +8,8 @@ use super::Analyzer;
 use super::casts::{Conversion, common_type};
 use super::expression::{Expression, Form, collated};
 use super::scope::{Found, Place, Scope, folded, missing_relation};
-use super::types::type_use;
 use super::volatile::{draws_directly, for_each_row, refusal};
+use crate::parse::types::type_use;
 use crate::statement::LiteralKind;
 use crate::{PgType, SqlError, SqlState, TypeUse, collations};
 

@@ -6,11 +6,11 @@ use super::copy_records::Records;
 use super::copy_split::KeyFields;
 use super::{Executor, errors};
 use crate::analyze::{Plan, quoted};
+use crate::catalog::oids::resolve_names;
 use crate::context::Context;
 use crate::result::Complete;
 use crate::sharding::{SLOTS, Share, key_of};
 use crate::statement::{CopyCommand, CopyFormat, CopySource};
-use crate::system::resolve_names;
 use crate::{Relation, SqlError, SqlState};
 
 /// A COPY in progress. It belongs to the transaction in which it began.
@@ -168,7 +168,8 @@ impl Executor {
                     return Err(on_another_shard());
                 }
             }
-            super::run::bind(&mut statement, &values).map_err(|error| errors::plain(&error))?;
+            crate::analyze::probe::bind(&mut statement, &values)
+                .map_err(|error| errors::plain(&error))?;
             if let Err(error) = run_to_end(&mut statement) {
                 let error = self.explained(&error, &copy.plan, &values);
                 return Err(records.located(error, None));

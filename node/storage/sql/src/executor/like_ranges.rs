@@ -6,9 +6,9 @@
 use rusqlite::Connection;
 use rusqlite::types::Value;
 
-use super::generic_plan::replace_unquoted;
-use super::run::scalar;
 use crate::analyze::Plan;
+use crate::analyze::generic_plan::replace_unquoted;
+use crate::analyze::probe::scalar;
 
 /// SQLite's limit.
 const MAX_PARAMETERS: usize = 32_766;

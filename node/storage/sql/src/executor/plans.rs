@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use lru::LruCache;
 
 use crate::analyze::{self, Plan};
+use crate::catalog::regex_indexes::RegexIndexes;
 use crate::statement::{Body, Shape, Statement};
 use crate::{Catalog, Context, PgType, SqlError, SqlState};
 
@@ -177,8 +178,7 @@ pub(super) fn translated(
         return Err(SqlError::new(SqlState::INTERNAL, "the statement has no plan"));
     };
     let mut plan = analyze::plan(ast, statement.extras(), parameter_types, catalog, context)?;
-    plan.top_rows
-        .take_if(|_| matches!(catalog.regex_indexes, super::RegexIndexes::Outdated { .. }));
+    plan.top_rows.take_if(|_| matches!(catalog.regex_indexes, RegexIndexes::Outdated { .. }));
     plan.sql = catalog.regex_indexes.bypass_outdated(plan.sql);
     Ok(Arc::new(plan))
 }

@@ -4,12 +4,14 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
-use rusqlite::types::{FromSql, Value, ValueRef};
-use rusqlite::{Connection, ErrorCode, Statement, StatementStatus};
+use rusqlite::types::{Value, ValueRef};
+use rusqlite::{ErrorCode, Statement, StatementStatus};
 
 use super::like_ranges::with_ranges;
 use super::{Executor, errors, explain_column};
+use crate::analyze::probe::{bind, plan_lines};
 use crate::analyze::{Plan, Tag};
+use crate::catalog::oids::resolve_names;
 use crate::result::{Complete, Formats, Parameters, ResultColumn, RowSink};
 use crate::values::{decode_binary, decode_text, encode_binary};
 use crate::{Catalog, Context, SqlError, SqlState, TypeUse, system};
@@ -158,40 +160,6 @@ impl Executor {
     }
 }
 
-pub(super) fn plan_lines(
-    connection: &Connection,
-    sql: &str,
-    values: &[Value],
-) -> rusqlite::Result<Vec<String>> {
-    let mut statement = connection.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
-    bind(&mut statement, values)?;
-    let mut depths: Vec<(i64, usize)> = Vec::new();
-    let mut lines = Vec::new();
-    let mut rows = statement.raw_query();
-    while let Some(row) = rows.next()? {
-        let (id, parent): (i64, i64) = (row.get(0)?, row.get(1)?);
-        let step: String = row.get(3)?;
-        let above = depths.iter().find(|(known, _)| *known == parent);
-        let depth = above.map_or(0, |(_, depth)| depth + 1);
-        depths.push((id, depth));
-        let arrow = if depth == 0 { "" } else { "->  " };
-        let indent = depth.saturating_sub(1) * 6 + if depth == 0 { 0 } else { 2 };
-        lines.push(format!("{:indent$}{arrow}{step}", ""));
-    }
-    Ok(lines)
-}
-
-/// Selects a value that decides a plan. An error is left to the statement itself.
-pub(super) fn scalar<T: FromSql>(
-    connection: &Connection,
-    sql: &str,
-    values: &[Value],
-) -> Option<T> {
-    let mut statement = connection.prepare_cached(&format!("SELECT {sql}")).ok()?;
-    bind(&mut statement, values).ok()?;
-    statement.raw_query().next().ok()??.get(0).ok()
-}
-
 /// Why a statement failed.
 enum Failure {
     Sql(SqlError),
@@ -235,7 +203,7 @@ pub(super) fn decoded(
         };
         let data_type = TypeUse { base: base.clone(), modifier: -1 };
         values.push(match parameters.formats.of(index) {
-            0 => system::resolve_names(decode_text(bytes, &data_type, context)?, base, catalog)?,
+            0 => resolve_names(decode_text(bytes, &data_type, context)?, base, catalog)?,
             1 => decode_binary(bytes, &data_type)?,
             format => return Err(unknown_format(format)),
         });
@@ -245,15 +213,6 @@ pub(super) fn decoded(
 
 fn unknown_format(format: i16) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, format!("unsupported format code: {format}"))
-}
-
-/// Parameters that the statement does not mention have no place in SQLite's.
-pub(super) fn bind(statement: &mut Statement<'_>, values: &[Value]) -> rusqlite::Result<()> {
-    let known = statement.parameter_count();
-    for (index, value) in values.iter().take(known).enumerate() {
-        statement.raw_bind_parameter(index + 1, value)?;
-    }
-    Ok(())
 }
 
 /// The plan's columns with the formats that the client wants.

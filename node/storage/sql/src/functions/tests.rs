@@ -121,7 +121,7 @@ fn every_signature_names_a_function_of_sqlite() {
     let connection = connection();
     for signature in Signatures::get().all() {
         // Those of the catalog are registered elsewhere.
-        if crate::system::FUNCTIONS.iter().any(|(_, template)| *template == signature.template) {
+        if super::system::FUNCTIONS.iter().any(|(_, template)| *template == signature.template) {
             continue;
         }
         let count = signature.arguments.len();

@@ -9,7 +9,7 @@ use rusqlite::types::{Assign, ValueRef};
 use rusqlite::{Connection, ToSql};
 
 use super::MirrorError;
-use crate::schema::names::quote;
+use crate::parse::names::quote;
 use crate::{Catalog, Executor};
 
 /// The memory for the keys of one round.

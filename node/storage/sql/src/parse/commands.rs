@@ -6,8 +6,8 @@ use sqlparser::tokenizer::Token;
 use super::tokens::Tokens;
 use super::{copy, explain, schema, session};
 use crate::SqlError;
-use crate::schema::SchemaCommand;
-use crate::sharding::ShardCommand;
+use crate::statement::SchemaCommand;
+use crate::statement::ShardCommand;
 use crate::statement::{Body, Control, Isolation, Kind, TransactionModes, Vacuum};
 
 /// None if the statement is something else; then nothing was taken.

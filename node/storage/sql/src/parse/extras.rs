@@ -6,8 +6,8 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::schema::sequence_options;
 use super::tokens::{Positions, Tokens, is_keyword};
 use crate::print::to_sql;
-use crate::schema::SequenceOptions;
 use crate::statement::AdvisoryUse;
+use crate::statement::SequenceOptions;
 use crate::{SqlError, SqlState, collations};
 
 /// What was taken out of a statement.

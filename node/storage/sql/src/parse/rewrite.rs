@@ -4,8 +4,8 @@
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
+use super::WEAKER_LOCK;
 use super::tokens::is_keyword;
-use crate::row_locks::WEAKER_LOCK;
 
 pub(super) fn prepare(tokens: &mut Vec<TokenWithSpan>) {
     table_command(tokens);

@@ -4,8 +4,8 @@
 use sqlparser::tokenizer::Token;
 
 use super::tokens::Tokens;
-use crate::analyze;
-use crate::schema::{ColumnChange, Renamed, SchemaCommand, SequenceOptions};
+
+use crate::statement::{ColumnChange, Renamed, SchemaCommand, SequenceOptions};
 use crate::{Identity, SqlError, SqlState};
 
 /// None if it is something else; then nothing was taken.
@@ -127,7 +127,7 @@ pub(super) fn sequence_options(tokens: &mut Tokens<'_>) -> Result<SequenceOption
         if tokens.word("as") {
             let name = tokens.name()?;
             let data_type = super::parse_type(&name)?;
-            options.data_type = Some(analyze::type_use(&data_type)?.base);
+            options.data_type = Some(super::types::type_use(&data_type)?.base);
         } else if tokens.words(&["sequence", "name"]) {
             options.name = Some(public_name(tokens)?);
         } else if tokens.word("increment") {

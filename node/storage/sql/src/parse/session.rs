@@ -216,7 +216,7 @@ fn prepare(tokens: &mut Tokens<'_>) -> Result<SessionCommand, SqlError> {
 }
 
 fn named_type(text: &str) -> Result<PgType, SqlError> {
-    Ok(crate::analyze::type_use(&super::parse_type(text)?)?.base)
+    Ok(super::types::type_use(&super::parse_type(text)?)?.base)
 }
 
 fn split_at_commas(

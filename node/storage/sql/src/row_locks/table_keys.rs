@@ -4,8 +4,8 @@ use std::ffi::c_int;
 
 use super::hash;
 use crate::analyze::{quoted, translate_expression};
+use crate::catalog::split_key;
 use crate::parse::parse_expression;
-use crate::schema::sqlite_text::split_key;
 use crate::{Catalog, Column, ConstraintKind, Context, Index, Relation};
 
 /// For each column of a key: its number in the key's table, and its position in the stored row.

@@ -470,7 +470,7 @@ fn set_type(
         let options = Options { data_type: Some(data_type.base.clone()), ..Options::default() };
         super::sequences::alter(change, sequence, &options)?;
     }
-    super::declared::retype(table, index, &data_type.base);
+    crate::catalog::declared::retype(table, index, &data_type.base);
     table.columns[index].data_type = data_type;
     Ok(())
 }

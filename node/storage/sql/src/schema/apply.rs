@@ -306,3 +306,12 @@ fn exchange(before: &Catalog, change: &Change<'_>, pair: &Pair<'_>) -> Result<()
 fn run(connection: &Connection, text: &str) -> Result<(), SqlError> {
     connection.execute_batch(text).map_err(crate::catalog_store::store_error)
 }
+
+/// Forgets the clauses of dropped indexes and constraints.
+pub(super) fn prune_declared(table: &mut Relation) {
+    let mut oids = index_oids(table);
+    oids.extend(table.constraints.iter().map(|it| it.oid));
+    table.declared.indexes.retain(|oid, _| oids.contains(oid));
+    table.declared.match_full.retain(|oid| oids.contains(oid));
+    table.declared.no_inherit.retain(|oid| oids.contains(oid));
+}

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use sqlparser::ast::{Expr, ObjectName};
 
-use super::declared::{self};
 use super::sequences::Options;
 use super::{names, translate};
 use crate::{
@@ -70,7 +69,7 @@ impl<'a> Change<'a> {
     }
 
     pub fn put(&mut self, mut relation: Relation) {
-        declared::prune(&mut relation);
+        super::apply::prune_declared(&mut relation);
         if relation.kind == RelationKind::View
             || self.before.relation_by_oid(relation.oid).is_none()
         {

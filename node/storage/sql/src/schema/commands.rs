@@ -1,4 +1,4 @@
-//! Changes of the schema that are parsed here, since sqlparser does not know them.
+//! Executes a [`SchemaCommand`].
 
 use sqlparser::ast::GeneratedAs;
 
@@ -6,75 +6,8 @@ use super::alter_table;
 use super::change::{Change, missing_relation};
 use super::sequences::{self, Options};
 use super::{columns, indexes, names, rename};
-use crate::{Identity, SqlError, SqlState};
-
-/// A name, of an object in the schema `public`.
-type Name = String;
-
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) enum SchemaCommand {
-    CreateSequence {
-        name: Name,
-        if_not_exists: bool,
-        options: Options,
-    },
-    /// `ALTER SEQUENCE ... options`
-    AlterSequence {
-        name: Name,
-        if_exists: bool,
-        options: Options,
-    },
-    /// `ALTER { INDEX | SEQUENCE | VIEW } ... RENAME TO`
-    Rename {
-        what: Renamed,
-        name: Name,
-        if_exists: bool,
-        new_name: Name,
-    },
-    /// `ALTER VIEW ... RENAME COLUMN` and what else is about one column.
-    AlterColumn {
-        table: Name,
-        if_exists: bool,
-        column: Name,
-        change: ColumnChange,
-    },
-    /// `ALTER ... OWNER TO`: every object belongs to the database's user.
-    Owner {
-        name: Name,
-        if_exists: bool,
-    },
-    /// What is dropped if it exists, of a kind of which there is nothing. It has this tag.
-    Nothing(&'static str),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Renamed {
-    Index,
-    Sequence,
-    View,
-}
-
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) enum ColumnChange {
-    DropIdentity { if_exists: bool },
-    AlterIdentity { identity: Option<Identity>, options: Box<Options> },
-    DropExpression { if_exists: bool },
-}
-
-impl SchemaCommand {
-    /// PostgreSQL's command tag.
-    pub fn tag(&self) -> &'static str {
-        match self {
-            Self::CreateSequence { .. } => "CREATE SEQUENCE",
-            Self::AlterSequence { .. } => "ALTER SEQUENCE",
-            Self::Rename { what: Renamed::Index, .. } => "ALTER INDEX",
-            Self::Rename { what: Renamed::Sequence, .. } => "ALTER SEQUENCE",
-            Self::Rename { what: Renamed::View, .. } => "ALTER VIEW",
-            Self::AlterColumn { .. } | Self::Owner { .. } => "ALTER TABLE",
-            Self::Nothing(tag) => tag,
-        }
-    }
-}
+use crate::statement::{ColumnChange, Renamed, SchemaCommand};
+use crate::{SqlError, SqlState};
 
 pub(super) fn run(change: &mut Change<'_>, command: &SchemaCommand) -> Result<(), SqlError> {
     match command {

@@ -4,7 +4,9 @@ use sqlparser::ast::{CommentObject, ObjectName};
 
 use super::change::{Change, missing_relation};
 use super::{alter_table, names};
-use crate::{Constraint, ConstraintKind, Index, Relation, SqlError, SqlState, sharding};
+use crate::catalog::shard_key::ShardKey;
+use crate::catalog::shard_keys;
+use crate::{Constraint, ConstraintKind, Index, Relation, SqlError, SqlState};
 
 pub(super) fn comment(
     change: &mut Change<'_>,
@@ -70,14 +72,13 @@ fn as_loaded(change: &Change<'_>, relation: &Relation) -> Relation {
 
 /// A comment may say that the table is spread over shards, for which it needs an index.
 fn spread(change: &mut Change<'_>, relation: &mut Relation) -> Result<(), SqlError> {
-    let is_indexed = |key: sharding::ShardKey| {
-        relation.indexes.iter().any(|index| index.keys == [key.index_expression()])
-    };
+    let is_indexed =
+        |key: ShardKey| relation.indexes.iter().any(|index| index.keys == [key.index_expression()]);
     // A sharded table may have gained unique constraints since its key was declared.
-    if change.before.shard.is_some() && sharding::key_of(relation).is_some_and(is_indexed) {
+    if change.before.shard.is_some() && shard_keys::key_of(relation).is_some_and(is_indexed) {
         return Ok(());
     }
-    let wanted = sharding::declare(&as_loaded(change, relation))?;
+    let wanted = shard_keys::declare(&as_loaded(change, relation))?;
     let is_ours = |index: &Index| index.keys.iter().any(|key| key.starts_with("rung_slot("));
     let is_there = |wanted: &Index| relation.indexes.iter().any(|index| index.keys == wanted.keys);
     match wanted {

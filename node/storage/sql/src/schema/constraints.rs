@@ -7,9 +7,9 @@ use sqlparser::ast::{
 };
 
 use super::change::{Change, missing_column, missing_relation};
-use super::declared::IndexClauses;
-use super::sqlite_text::storage;
 use super::{indexes, names, translate};
+use crate::catalog::declared::IndexClauses;
+use crate::pg_type::storage;
 use crate::print::to_sql;
 use crate::{Constraint, ConstraintKind, Relation, RelationKind, SqlError, SqlState};
 

@@ -6,9 +6,9 @@ use sqlparser::ast::{
 };
 
 use super::change::Change;
-use super::declared::Declared;
 use super::{columns, constraints, names};
 use crate::analyze;
+use crate::catalog::declared::Declared;
 use crate::{Column, Relation, RelationKind, SqlError, SqlState};
 
 /// Rows to be put into a table once it is there: SQLite's query.

@@ -4,8 +4,8 @@ use sqlparser::ast::{CreateIndex, Expr, IndexColumn, IndexType, ObjectName, Orde
 
 use super::change::{Change, missing_relation};
 use super::constraints::nulls_not_distinct;
-use super::declared::IndexClauses;
 use super::{names, translate};
+use crate::catalog::declared::IndexClauses;
 use crate::print::to_sql;
 use crate::{Index, Relation, SqlError, SqlState, collations};
 
@@ -186,7 +186,7 @@ pub(super) fn rename_to(change: &mut Change<'_>, old: &str, new: &str) -> Result
 pub(super) fn mentioned(index: &Index) -> Result<Vec<String>, SqlError> {
     let mut all = Vec::new();
     for key in &index.keys {
-        all.extend(translate::columns_of_text(super::sqlite_text::split_key(key).0)?);
+        all.extend(translate::columns_of_text(crate::catalog::split_key(key).0)?);
     }
     if let Some(predicate) = &index.predicate {
         all.extend(translate::columns_of_text(predicate)?);

@@ -181,7 +181,7 @@ fn replace_name(columns: &mut [String], old: &str, new: &str) {
 
 /// A key's text is an expression and what follows it.
 fn rename_in_key(key: &str, old: &str, new: &str) -> Result<String, SqlError> {
-    let (expression, _) = super::sqlite_text::split_key(key);
+    let (expression, _) = crate::catalog::split_key(key);
     let rest = &key[expression.len()..];
     Ok(format!("{}{rest}", rename_in_text(expression, old, new)?))
 }

@@ -8,9 +8,10 @@ use rusqlite::types::Value;
 
 use super::change::Change;
 use super::names::quote;
-use super::sqlite_text::{DROPPED_PREFIX, Layout, layout, storage};
+use super::sqlite_text::{DROPPED_PREFIX, Layout, layout};
 use crate::analyze::{is_volatile, value_literal};
 use crate::catalog_store::store_error;
+use crate::pg_type::storage;
 use crate::{Column, Relation, RelationKind, RowFormat, SqlError};
 
 /// A table with no more rows is rebuilt if another layout suits its new columns better.

@@ -4,9 +4,10 @@
 //! leave the rows as they are. The schema is read again in the same transaction, so a
 //! text that SQLite does not accept is an error here and undone with the statement.
 
-use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params};
 
+use crate::catalog_store::reload::Writable;
+pub(super) use crate::catalog_store::reload::reload;
 use crate::catalog_store::store_error;
 use crate::{SqlError, SqlState};
 
@@ -57,44 +58,4 @@ pub(super) fn rewrite(connection: &Connection, entries: &[Entry]) -> Result<(), 
             .map_err(store_error)?;
     }
     reload(connection)
-}
-
-/// Makes all connections read the schema and the statistics again.
-pub(crate) fn reload(connection: &Connection) -> Result<(), SqlError> {
-    let _writable = Writable::new(connection)?;
-    let version: i64 = connection
-        .pragma_query_value(None, "schema_version", |row| row.get(0))
-        .map_err(store_error)?;
-    connection.pragma_update(None, "schema_version", version + 1).map_err(store_error)?;
-    connection.execute_batch("PRAGMA writable_schema = RESET").map_err(store_error)?;
-    // Reads the schema again, with whatever SQLite has against it.
-    connection.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 1").map_err(store_error)
-}
-
-/// While it lives, the schema table can be written.
-struct Writable<'a> {
-    connection: &'a Connection,
-    was_defensive: bool,
-}
-
-impl<'a> Writable<'a> {
-    fn new(connection: &'a Connection) -> Result<Self, SqlError> {
-        let was_defensive =
-            connection.db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE).map_err(store_error)?;
-        connection
-            .set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, false)
-            .map_err(store_error)?;
-        let writable = Self { connection, was_defensive };
-        connection.execute_batch("PRAGMA writable_schema = ON").map_err(store_error)?;
-        Ok(writable)
-    }
-}
-
-impl Drop for Writable<'_> {
-    fn drop(&mut self) {
-        // Neither can fail: both set a flag of the connection in memory.
-        let _ = self.connection.execute_batch("PRAGMA writable_schema = RESET");
-        let _ =
-            self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, self.was_defensive);
-    }
 }

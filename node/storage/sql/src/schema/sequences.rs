@@ -5,24 +5,8 @@ use rusqlite::params;
 use super::change::{Change, missing_column, missing_relation};
 use super::names;
 use crate::catalog_store::begin_generation;
+pub(super) use crate::statement::SequenceOptions as Options;
 use crate::{PgType, Sequence, SqlError, SqlState};
-
-/// What a statement said of a sequence. Inner None means the default.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Options {
-    /// Of the sequence of an identity column.
-    pub name: Option<String>,
-    pub data_type: Option<PgType>,
-    pub increment: Option<i64>,
-    pub minimum: Option<Option<i64>>,
-    pub maximum: Option<Option<i64>>,
-    pub start: Option<i64>,
-    pub cycle: Option<bool>,
-    /// `RESTART`, and where if that was said.
-    pub restart: Option<Option<i64>>,
-    /// Inner None is `OWNED BY NONE`.
-    pub owned_by: Option<Option<(String, String)>>,
-}
 
 fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::INVALID_PARAMETER_VALUE, message)

@@ -11,7 +11,9 @@ use sqlparser::ast::Expr;
 use super::names::quote;
 use super::translate;
 use crate::analyze;
+use crate::catalog::split_key;
 use crate::parse::{parse_expression, parse_query};
+use crate::pg_type::storage;
 use crate::{
     Catalog, Column, Constraint, ConstraintKind, Context, Index, PgType, Relation, SqlError,
 };
@@ -28,41 +30,6 @@ pub(super) enum Layout {
     Keyed(Vec<String>),
     /// By a number that nobody sees.
     Hidden,
-}
-
-/// SQLite's type for values of a type, and the collation that it has in every release.
-pub(crate) fn storage(data_type: &PgType) -> (&'static str, Option<&'static str>) {
-    match data_type {
-        PgType::Bool
-        | PgType::Int2
-        | PgType::Int4
-        | PgType::Int8
-        | PgType::Oid
-        | PgType::Regclass
-        | PgType::Regtype
-        | PgType::Regproc
-        | PgType::Regnamespace
-        | PgType::Date
-        | PgType::Time
-        | PgType::Timestamp
-        | PgType::Timestamptz => ("INTEGER", None),
-        PgType::Float4 | PgType::Float8 => ("REAL", None),
-        PgType::Bytea => ("BLOB", None),
-        PgType::Numeric => ("TEXT", Some("rung_numeric")),
-        PgType::Interval => ("TEXT", Some("rung_interval")),
-        PgType::Char => ("TEXT", Some("RTRIM")),
-        PgType::Text
-        | PgType::Varchar
-        | PgType::Name
-        | PgType::InternalChar
-        | PgType::Json
-        | PgType::Jsonb
-        | PgType::Uuid
-        | PgType::Void
-        | PgType::Unknown
-        | PgType::Array(_)
-        | PgType::Record(_) => ("TEXT", None),
-    }
 }
 
 /// A key of short rows holds them itself, which saves a second tree.
@@ -250,16 +217,6 @@ pub(super) fn index(
         quote(&relation.name),
         keys.join(", ")
     ))
-}
-
-/// An index key's expression, and whether it descends. Where nulls stand in an index
-/// does not show in SQLite: it sorts those of a query as the query says.
-pub(crate) fn split_key(key: &str) -> (&str, bool) {
-    let key = key.strip_suffix(" NULLS FIRST").or(key.strip_suffix(" NULLS LAST")).unwrap_or(key);
-    match key.strip_suffix(" DESC") {
-        Some(expression) => (expression, true),
-        None => (key, false),
-    }
 }
 
 /// `CREATE VIEW`.

@@ -3,8 +3,8 @@
 use sqlparser::ast::CreateView;
 
 use super::change::Change;
-use super::declared::Declared;
 use super::names;
+use crate::catalog::declared::Declared;
 use crate::print::to_sql;
 use crate::{Column, Relation, RelationKind, SqlError, SqlState, analyze};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::analyze::type_of_expression;
+use crate::catalog::split_key;
 use crate::parse::parse_expression;
-use crate::schema::sqlite_text::split_key;
 use crate::{Catalog, Context, PgType, Relation, TypeUse};
 
 /// A string of this many characters always fits into an entry of PostgreSQL's B-trees.

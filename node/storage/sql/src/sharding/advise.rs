@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::keys::{check_foreign_keys, declare};
 use super::mentions::mentions;
 use super::route::{Given, Route, route};
 use super::{OneRow, ShardKey, Spread, comment_with, spread_of};
+use crate::catalog::shard_keys::{check_foreign_keys, declare};
 use crate::statement::Kind;
 use crate::{
     Catalog, ConstraintKind, Context, Formats, Parameters, Relation, RelationKind, Statement, parse,

@@ -6,8 +6,9 @@ use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
 use crate::analyze::quoted;
+use crate::catalog_store::shard::first_value;
 use crate::catalog_store::{FIRST_OID, store_error};
-use crate::{Catalog, Context, PgType, Relation, Sequence, SqlError, SqlState, schema};
+use crate::{Catalog, Context, Relation, Sequence, SqlError, SqlState, schema};
 
 /// Values so far up are taken for those of former shards.
 const MAX_FORMER: u16 = 63;
@@ -126,44 +127,4 @@ pub(crate) fn former_shards(connection: &Connection, catalog: &Catalog) -> Resul
         }
     }
     Ok(former)
-}
-
-/// Moves each sequence of a shard to values that no other shard generates.
-pub(crate) fn keep_sequences_apart(
-    connection: &Connection,
-    catalog: &Catalog,
-) -> Result<(), SqlError> {
-    let shard = super::shard_number(connection)?.unwrap_or(0);
-    if shard == 0 {
-        return Ok(());
-    }
-    let number = super::share::sequence_number(connection, shard)?;
-    for sequence in catalog.sequences.values() {
-        let first = first_value(number, &sequence.data_type);
-        let end = first_value(number - 1, &sequence.data_type);
-        if first < end - first {
-            let what = format!("\"{}\" has no values left for another shard", sequence.name);
-            return Err(SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what)
-                .hint("Give its column a larger type."));
-        }
-        connection
-            .execute(
-                "UPDATE _rung_sequences SET last_value = ?2, is_called = rung_restarted(oid)
-                 WHERE oid = ?1 AND (last_value < ?2 OR last_value >= ?3)",
-                params![sequence.oid, first, end],
-            )
-            .map_err(store_error)?;
-    }
-    Ok(())
-}
-
-/// Where the values of a sequence begin on a shard: far from those of others, and below
-/// what JavaScript can count. Shard 0 goes on as ever.
-pub(crate) fn first_value(shard: u16, data_type: &PgType) -> i64 {
-    let (end, size) = match data_type {
-        PgType::Int2 => (1 << 15, 1 << 9),
-        PgType::Int4 => (1 << 31, 1 << 24),
-        _ => (1 << 53, 1 << 40),
-    };
-    end - i64::from(shard) * size
 }

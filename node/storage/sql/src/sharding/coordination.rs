@@ -18,11 +18,9 @@ mod replay;
 mod unique;
 mod unique_key;
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
-pub use capture::Datum;
+pub use crate::context::coordination::{Coordination, Datum};
 pub(crate) use capture::WriteState;
 pub(super) use migration::check_movable;
 pub use ranges::RangeWanted;
@@ -34,17 +32,6 @@ use super::{SLOTS, Share, share};
 use crate::analyze::Plan;
 use crate::catalog_store::store_error;
 use crate::{Complete, Context, Executor, SqlError, SqlState, Statement};
-
-/// Marks a statement whose session coordinates it with the other shards.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Coordination {
-    /// Unique values, by constraint OID, that exist on other shards: an INSERT skips their rows.
-    pub skip: BTreeSet<(u32, Vec<Datum>)>,
-    /// An upsert runs on the shard of the row that it conflicts with, not on that of its key.
-    pub is_redirected: bool,
-    /// An upsert writes nothing, and reports the arbiter values of the rows that it proposes.
-    pub is_trial: bool,
-}
 
 /// What a refused statement needs from its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use super::keys::{Spread, key_of, keyed_tables, spread_of};
 use super::restore::{FORGET_SHARE, RESTORED, RESTORING};
 use super::share::{last_migration, meta};
-use super::slots::SlotSet;
 use crate::analyze::quoted;
+use crate::catalog::shard_keys::{Spread, key_of, keyed_tables, spread_of};
 use crate::catalog_store::{load_catalog, store_error};
+use crate::values::slots::SlotSet;
 use crate::{Catalog, Column, ConstraintKind, Executor, Relation, SqlError};
 
 /// Why files do not make one database.

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use sqlparser::ast;
-
 use super::route::relation_of;
-use crate::parse::parse_query;
+use crate::catalog::mentions::reached;
 use crate::statement::{Body, CopySource, Kind, Statement};
 use crate::{Catalog, Relation, walk};
 
@@ -32,25 +30,4 @@ pub fn relations_used<'c>(statement: &Statement, catalog: &'c Catalog) -> Vec<&'
         (_, Body::Statement(ast)) => reached(&**ast, catalog),
         _ => Vec::new(),
     }
-}
-
-/// Each relation that a tree names, directly or through views, once. It includes one whose name
-/// is hidden by a common table expression.
-pub(crate) fn reached<'c>(tree: &impl ast::Visit, catalog: &'c Catalog) -> Vec<&'c Relation> {
-    fn add<'c>(tree: &impl ast::Visit, catalog: &'c Catalog, found: &mut Vec<&'c Relation>) {
-        walk::relations(tree, |name| {
-            let relation = relation_of(name, catalog);
-            let new = relation.filter(|new| found.iter().all(|known| known.name != new.name));
-            found.extend(new);
-        });
-    }
-    let (mut found, mut expanded) = (Vec::new(), 0);
-    add(tree, catalog, &mut found);
-    while let Some(relation) = found.get(expanded) {
-        if let Some(Ok(query)) = relation.definition.as_deref().map(parse_query) {
-            add(&query, catalog, &mut found);
-        }
-        expanded += 1;
-    }
-    found
 }

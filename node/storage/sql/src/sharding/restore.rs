@@ -12,11 +12,12 @@ use std::ops::ControlFlow;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::catalogs::{install, keep_sequences_apart, write_catalog};
+use super::catalogs::{install, write_catalog};
 use super::share::{self, Share};
-use super::slots::SlotSet;
 use crate::analyze::quoted_string;
+use crate::catalog_store::shard::keep_sequences_apart;
 use crate::catalog_store::store_error;
+use crate::values::slots::SlotSet;
 use crate::{
     Catalog, Context, Executor, Formats, Parameters, ResultColumn, RowSink, SqlError, SqlState,
     schema,

@@ -12,12 +12,14 @@ mod scope;
 mod sources;
 
 use rusqlite::types::{Value, ValueRef};
-use sqlparser::ast::{self, Ident, ObjectName};
+use sqlparser::ast::{self};
 
 use super::constants::Constants;
-use super::mentions::reached;
-use super::shard_key::slot_of_values;
 use super::{ShardKey, Spread, key_of, spread_of};
+use crate::catalog::mentions::reached;
+pub(super) use crate::catalog::mentions::relation_of;
+use crate::catalog::shard_key::slot_of_values;
+pub(super) use crate::parse::names::folded;
 use crate::statement::{Body, CopySource, Kind, Statement};
 use crate::{Catalog, Context, Parameters, PgType, Relation, RelationKind, SqlError};
 pub(super) use facts::Reference;
@@ -166,21 +168,6 @@ pub(super) fn visit_references<'c>(
     let rows = builder.completely(query, |builder| builder.query(query, None))?;
     rows.node.references(&mut Vec::new(), &mut visit);
     Some(())
-}
-
-pub(super) fn folded(ident: &Ident) -> String {
-    match ident.quote_style {
-        Some(_) => ident.value.clone(),
-        None => ident.value.to_lowercase(),
-    }
-}
-
-pub(super) fn relation_of<'c>(name: &ObjectName, catalog: &'c Catalog) -> Option<&'c Relation> {
-    let parts = &name.0;
-    let last = folded(parts.last()?.as_ident()?);
-    let schema = parts.len().checked_sub(2).and_then(|at| parts[at].as_ident()).map(folded);
-    let is_ours = schema.is_none_or(|schema| schema == "public");
-    catalog.relation(&last).filter(|_| is_ours).map(|relation| &**relation)
 }
 
 #[cfg(test)]

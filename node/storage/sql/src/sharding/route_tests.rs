@@ -1,7 +1,7 @@
 use super::*;
-use crate::sharding::slot_of;
 use crate::sharding::tests::{execute, file, rows_of};
 use crate::sharding::{Drawn, OneRow, Scratch, gathering};
+use crate::values::slots::slot_of;
 use crate::{Formats, parse};
 
 const SCHEMA: &str = "

@@ -1,11 +1,12 @@
 //! What a file has of a database, as it stands in the file.
 
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
 
-use super::slots::SlotSet;
 use crate::SqlError;
+pub(super) use crate::catalog_store::shard::{meta, sequence_number, set_meta};
 use crate::catalog_store::store_error;
+use crate::values::slots::SlotSet;
 
 const TABLES: &str = "
     CREATE TABLE _rung_slots (first INTEGER PRIMARY KEY, last INTEGER NOT NULL) STRICT;
@@ -44,30 +45,6 @@ pub struct ShareReport {
     /// Whether it refuses writes that are not coordinated with the other shards.
     #[serde(default)]
     pub is_upgraded: bool,
-}
-
-pub(super) fn meta(connection: &Connection, key: &str) -> Result<Option<i64>, SqlError> {
-    connection
-        .prepare_cached("SELECT value FROM _rung_meta WHERE key = ?1")
-        .and_then(|mut statement| statement.query_row([key], |row| row.get(0)).optional())
-        .map_err(store_error)
-}
-
-pub(super) fn set_meta(connection: &Connection, key: &str, value: i64) -> Result<(), SqlError> {
-    let set = "INSERT INTO _rung_meta (key, value) VALUES (?1, ?2)
-               ON CONFLICT (key) DO UPDATE SET value = excluded.value";
-    connection.execute(set, params![key, value]).map(|_| ()).map_err(store_error)
-}
-
-/// The number of the shard that a file is, if its database was ever split.
-pub(crate) fn shard_number(connection: &Connection) -> Result<Option<u16>, SqlError> {
-    Ok(meta(connection, "shard")?.and_then(|number| u16::try_from(number).ok()))
-}
-
-/// The number by which a shard's sequences get values of their own.
-pub(super) fn sequence_number(connection: &Connection, shard: u16) -> Result<u16, SqlError> {
-    let former = if shard == 0 { 0 } else { meta(connection, "former")?.unwrap_or(0) };
-    Ok(shard.saturating_add(u16::try_from(former).unwrap_or(u16::MAX)))
 }
 
 pub(super) fn is_upgraded(connection: &Connection) -> Result<bool, SqlError> {
@@ -165,13 +142,4 @@ pub(super) fn retain_migration(
     connection.execute("DELETE FROM _rung_changes", []).map_err(store_error)?;
     let insert = "INSERT INTO _rung_changes (number, text) VALUES (?1, ?2)";
     connection.execute(insert, params![number, text]).map(drop).map_err(store_error)
-}
-
-/// Notes a change of the schema for the other shards.
-pub(crate) fn log_change(connection: &Connection, text: &str) -> Result<(), SqlError> {
-    let number = meta(connection, "changes")?.unwrap_or(0) + 1;
-    connection
-        .execute("INSERT INTO _rung_changes (number, text) VALUES (?1, ?2)", params![number, text])
-        .map_err(store_error)?;
-    set_meta(connection, "changes", number)
 }

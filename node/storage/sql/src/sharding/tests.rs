@@ -51,15 +51,15 @@ fn run(
     Ok((complete, rows))
 }
 
-pub(super) fn execute(file: &mut Executor, text: &str) -> Result<Complete, SqlError> {
+pub(crate) fn execute(file: &mut Executor, text: &str) -> Result<Complete, SqlError> {
     run(file, text, None, false).map(|(complete, _)| complete)
 }
 
-pub(super) fn rows_of(file: &mut Executor, text: &str) -> Result<(Vec<u8>, usize), SqlError> {
+pub(crate) fn rows_of(file: &mut Executor, text: &str) -> Result<(Vec<u8>, usize), SqlError> {
     run(file, text, None, false).map(|(_, rows)| (rows.0, rows.1))
 }
 
-pub(super) fn file(schema: &str) -> Executor {
+pub(crate) fn file(schema: &str) -> Executor {
     let mut file = Executor::new(Connection::open_in_memory().unwrap()).unwrap();
     file.install().unwrap();
     execute(&mut file, schema).unwrap();

@@ -1,8 +1,8 @@
 //! Objects as the statements that would make them.
 
 use super::objects::{IndexView, included, indexes_of};
-use crate::schema::names::quote_if_needed;
-use crate::schema::sqlite_text::split_key;
+use crate::catalog::split_key;
+use crate::parse::names::quote_if_needed;
 use crate::{Constraint, ConstraintKind, Relation};
 
 /// A constraint as it stands in ALTER TABLE, without the name.

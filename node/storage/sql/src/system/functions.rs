@@ -5,116 +5,13 @@ use rusqlite::functions::{Context as Call, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 
 use super::objects::indexes_of;
-use super::oid_names::{map_array, name_of_oid, resolve_names};
+use super::oid_names::name_of_oid;
 use super::{System, definitions, privileges, qualified, relations, types};
+use crate::catalog::oids::{find_relation, map_array, name_parts, relation_oid, resolve_names};
+use crate::catalog::split_key;
 use crate::functions::raise;
-use crate::schema::names::quote_if_needed;
-use crate::schema::sqlite_text::split_key;
-use crate::signature::Lines;
+use crate::parse::names::quote_if_needed;
 use crate::{Catalog, PgType, RelationKind, SqlError, SqlState, modifier_text};
-
-pub(crate) const FUNCTIONS: Lines = &[
-    ("nextval(regclass) -> int8", "rung_nextval({0})"),
-    ("setval(regclass, int8) -> int8", "rung_setval({0}, {1}, 1)"),
-    ("setval(regclass, int8, bool) -> int8", "rung_setval({0}, {1}, {2})"),
-    ("currval(regclass) -> int8", "rung_currval({0})"),
-    ("lastval() -> int8", "rung_lastval()"),
-    ("format_type(oid, int4) -> text", "rung_format_type({0}, {1})"),
-    ("pg_get_expr(text, oid) -> text", "rung_expression_definition({0})"),
-    ("pg_get_expr(text, oid, bool) -> text", "rung_expression_definition({0})"),
-    ("pg_get_indexdef(oid) -> text", "rung_index_definition({0}, 0, 0)"),
-    ("pg_get_indexdef(oid, int4, bool) -> text", "rung_index_definition({0}, {1}, {2})"),
-    ("pg_get_constraintdef(oid) -> text", "rung_constraint_definition({0}, 0)"),
-    ("pg_get_constraintdef(oid, bool) -> text", "rung_constraint_definition({0}, {1})"),
-    ("pg_get_viewdef(oid) -> text", "rung_view_definition({0})"),
-    ("pg_get_viewdef(oid, bool) -> text", "rung_view_definition({0})"),
-    ("pg_get_viewdef(oid, int4) -> text", "rung_view_definition({0})"),
-    ("pg_get_ruledef(oid) -> text", "NULL"),
-    ("pg_get_ruledef(oid, bool) -> text", "NULL"),
-    ("pg_get_triggerdef(oid) -> text", "NULL"),
-    ("pg_get_triggerdef(oid, bool) -> text", "NULL"),
-    ("pg_get_statisticsobjdef_columns(oid) -> text", "NULL"),
-    ("pg_get_partkeydef(oid) -> text", "NULL"),
-    ("pg_get_functiondef(oid) -> text", "NULL"),
-    ("pg_get_function_arguments(oid) -> text", "rung_function_arguments({0})"),
-    ("pg_get_function_identity_arguments(oid) -> text", "rung_function_arguments({0})"),
-    ("pg_get_function_result(oid) -> text", "rung_function_result({0})"),
-    ("pg_get_serial_sequence(text, text) -> text", "rung_serial_sequence({0}, {1})"),
-    ("pg_get_userbyid(oid) -> name", "rung_user_name({0})"),
-    ("pg_table_is_visible(oid) -> bool", "rung_is_visible({0})"),
-    ("pg_type_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_function_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_operator_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_opclass_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_opfamily_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_collation_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_conversion_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_statistics_obj_is_visible(oid) -> bool", "({0} IS NOT NULL)"),
-    ("pg_relation_is_publishable(regclass) -> bool", "0"),
-    ("pg_relation_is_updatable(regclass, bool) -> int4", "28"),
-    ("pg_is_in_recovery() -> bool", "0"),
-    ("pg_is_other_temp_schema(oid) -> bool", "0"),
-    ("pg_my_temp_schema() -> oid", "0"),
-    ("obj_description(oid, name) -> text", "rung_description({0}, 0, {1})"),
-    ("obj_description(oid) -> text", "rung_description({0}, 0, 'pg_class')"),
-    ("shobj_description(oid, name) -> text", "NULL"),
-    ("col_description(oid, int4) -> text", "rung_description({0}, {1}, 'pg_class')"),
-    ("to_regclass(text) -> regclass", "rung_to_regclass({0}, 0)"),
-    ("to_regtype(text) -> regtype", "rung_to_regtype({0}, 0)"),
-    ("to_regproc(text) -> regproc", "rung_to_regproc({0}, 0)"),
-    ("to_regnamespace(text) -> regnamespace", "rung_to_regnamespace({0}, 0)"),
-    ("pg_encoding_to_char(int4) -> name", "CASE {0} WHEN 6 THEN 'UTF8' ELSE '' END"),
-    ("pg_char_to_encoding(name) -> int4", "iif(upper({0}) IN ('UTF8', 'UTF-8'), 6, -1)"),
-    ("pg_relation_size(regclass) -> int8", "rung_relation_size({0}, 0)"),
-    ("pg_table_size(regclass) -> int8", "rung_relation_size({0}, 0)"),
-    ("pg_indexes_size(regclass) -> int8", "rung_relation_size({0}, 1)"),
-    ("pg_total_relation_size(regclass) -> int8", "rung_relation_size({0}, 2)"),
-    ("pg_size_pretty(int8) -> text", "rung_size_pretty({0})"),
-    ("pg_database_size(name) -> int8", "rung_database_size()"),
-    ("pg_database_size(oid) -> int8", "rung_database_size()"),
-    ("pg_tablespace_location(oid) -> text", "''"),
-    (
-        "pg_sequence_last_value(regclass) -> int8",
-        "(SELECT last_value FROM _rung_sequences WHERE oid = {0} AND is_called)",
-    ),
-    ("has_table_privilege(text, text) -> bool", "rung_has_privilege({0}, {1})"),
-    ("has_table_privilege(oid, text) -> bool", "rung_has_privilege({0}, {1})"),
-    ("has_table_privilege(name, text, text) -> bool", "rung_has_privilege({1}, {2})"),
-    ("has_table_privilege(name, oid, text) -> bool", "rung_has_privilege({1}, {2})"),
-    ("has_column_privilege(oid, int2, text) -> bool", "rung_has_privilege({0}, {2})"),
-    ("has_column_privilege(text, text, text) -> bool", "rung_has_privilege({0}, {2})"),
-    ("has_any_column_privilege(oid, text) -> bool", "rung_has_privilege({0}, {1})"),
-    ("has_sequence_privilege(oid, text) -> bool", "rung_has_privilege({0}, {1})"),
-    ("has_sequence_privilege(text, text) -> bool", "rung_has_privilege({0}, {1})"),
-    (
-        "has_schema_privilege(text, text) -> bool",
-        "({0} = 'public' OR lower({1}) NOT LIKE '%create%')",
-    ),
-    ("has_schema_privilege(oid, text) -> bool", "({0} = 2200 OR lower({1}) NOT LIKE '%create%')"),
-    (
-        "has_schema_privilege(name, text, text) -> bool",
-        "({1} = 'public' OR lower({2}) NOT LIKE '%create%')",
-    ),
-    ("has_database_privilege(text, text) -> bool", "(lower({1}) NOT LIKE '%create%')"),
-    ("has_database_privilege(oid, text) -> bool", "(lower({1}) NOT LIKE '%create%')"),
-    ("has_function_privilege(oid, text) -> bool", "1"),
-    ("has_type_privilege(oid, text) -> bool", "1"),
-    ("pg_has_role(oid, text) -> bool", "({0} IN (10, 6171))"),
-    ("pg_has_role(name, text) -> bool", "1"),
-    ("pg_has_role(name, oid, text) -> bool", "({1} IN (10, 6171))"),
-    ("acldefault(text, oid) -> _text", "rung_default_privileges({0}, {1})"),
-    ("row_security_active(oid) -> bool", "0"),
-];
-
-/// Functions that give rows. No table is a partition, and no object has options.
-pub(crate) const TABLE_FUNCTIONS: Lines = &[
-    ("pg_partition_ancestors(regclass) -> regclass", "rung_unnest('[]')"),
-    ("pg_partition_tree(regclass) -> regclass", "rung_unnest('[]')"),
-    (
-        "pg_options_to_table(_text) -> record(option_name text, option_value text)",
-        "(SELECT NULL AS option_name, NULL AS option_value WHERE 0)",
-    ),
-];
 
 type Outcome = Result<Value, SqlError>;
 type Function = (&'static str, i32, fn(&Call<'_>, &System) -> Outcome);
@@ -381,77 +278,6 @@ fn description(call: &Call<'_>, system: &System) -> Outcome {
         _ => None,
     };
     Ok(comment.map_or(Value::Null, Value::Text))
-}
-
-/// A name as statements write it, perhaps with a schema and quotes.
-fn name_parts(name: &str) -> Result<Vec<String>, SqlError> {
-    let invalid = || SqlError::new(SqlState::INVALID_NAME, "invalid name syntax");
-    let (mut parts, mut part) = (Vec::new(), String::new());
-    let mut characters = name.trim().chars().peekable();
-    loop {
-        if characters.next_if_eq(&'"').is_some() {
-            loop {
-                match characters.next().ok_or_else(invalid)? {
-                    '"' if characters.next_if_eq(&'"').is_some() => part.push('"'),
-                    '"' => break,
-                    character => part.push(character),
-                }
-            }
-        } else {
-            while let Some(character) = characters.next_if(|c| *c != '.') {
-                part.extend(character.to_lowercase());
-            }
-        }
-        if part.is_empty() {
-            return Err(invalid());
-        }
-        parts.push(std::mem::take(&mut part));
-        match characters.next() {
-            None => return Ok(parts),
-            Some('.') => {}
-            Some(_) => return Err(invalid()),
-        }
-    }
-}
-
-/// The oid of a relation, index or sequence by its name.
-fn find_relation(catalog: &Catalog, name: &str) -> Result<Option<u32>, SqlError> {
-    let parts = name_parts(name)?;
-    let (schema, name) = match parts.as_slice() {
-        [name] => (None, name),
-        [schema, name] | [_, schema, name] => (Some(schema.as_str()), name),
-        _ => return Err(SqlError::new(SqlState::INVALID_NAME, "improper relation name")),
-    };
-    let system = || relations::find(schema, name).map(|system| system.relation.oid);
-    if schema.is_some_and(|schema| schema != "public") {
-        return Ok(system());
-    }
-    let own = catalog
-        .relations
-        .get(name)
-        .map(|relation| relation.oid)
-        .or_else(|| catalog.sequences.get(name).map(|sequence| sequence.oid))
-        .or_else(|| {
-            let relation = catalog.relation_of_index(name)?;
-            indexes_of(relation).iter().find(|index| index.name == name).map(|index| index.oid)
-        });
-    Ok(if schema.is_none() { system().or(own) } else { own })
-}
-
-/// The oid of a relation, index or sequence as a statement names it, or by its number.
-///
-/// # Errors
-/// 42P01 if there is none.
-pub(crate) fn relation_oid(catalog: &Catalog, name: &str) -> Result<u32, SqlError> {
-    if name == "-" {
-        return Ok(0);
-    }
-    if let Ok(oid) = name.trim().parse::<u32>() {
-        return Ok(oid);
-    }
-    find_relation(catalog, name)?.ok_or_else(|| {
-        SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
-    })
 }
 
 /// A text as the oid of a relation; if there is none it is an error (second argument

@@ -9,10 +9,10 @@ use super::rows::{Rows, row};
 use super::types::{self, Traits};
 use super::{BTREE, HEAP, OWNER, PUBLIC, relations, schema_oid};
 use crate::analyze::type_of_expression;
+use crate::catalog::split_key;
+use crate::parse::names::quote_if_needed;
 use crate::parse::parse_expression;
-use crate::schema::names::quote_if_needed;
-use crate::schema::sqlite_text::split_key;
-use crate::{Column, ConstraintKind, Identity, Index, PgType, Relation, RelationKind, TypeUse};
+use crate::{Column, ConstraintKind, Identity, PgType, Relation, RelationKind, TypeUse};
 
 /// `pg_class.oid` of the catalogs that descriptions and dependencies refer to.
 pub(super) const CLASS_CATALOG: u32 = 1259;
@@ -52,8 +52,8 @@ pub(super) fn indexes_of(table: &Relation) -> Vec<IndexView<'_>> {
         keys: key.columns.iter().map(|column| quote_if_needed(column)).collect(),
         predicate: None,
     });
-    let is_internal = |index: &Index| index.keys.iter().any(|key| key.starts_with("rung_slot"));
-    let own = table.indexes.iter().filter(|index| !is_internal(index)).map(|index| IndexView {
+
+    let own = table.indexes.iter().filter(|index| !index.is_internal()).map(|index| IndexView {
         oid: index.oid,
         name: &index.name,
         unique: index.unique,

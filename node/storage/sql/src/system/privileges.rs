@@ -26,7 +26,7 @@ pub(super) fn default(kind: &str, owner: &str) -> Result<Value, SqlError> {
     };
     let owner = match owner.chars().all(|letter| letter.is_alphanumeric() || letter == '_') {
         true => owner.to_owned(),
-        false => crate::schema::names::quote(owner),
+        false => crate::parse::names::quote(owner),
     };
     let grants = [("", of_public), (owner.as_str(), of_owner)].into_iter();
     let grants = grants.filter(|(_, privileges)| !privileges.is_empty());

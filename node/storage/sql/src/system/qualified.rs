@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use sqlparser::ast::Expr;
 
-use super::relation_oid;
 use crate::analyze::{self, QueryReferences};
+use crate::catalog::oids::relation_oid;
+use crate::parse::names::quote_if_needed;
 use crate::parse::{offset_of, parse_expression, parse_query, relation_literals};
-use crate::schema::names::quote_if_needed;
 use crate::{Catalog, Context, Relation, SqlError, SqlState};
 
 /// A default, a check or an index predicate with qualified names.

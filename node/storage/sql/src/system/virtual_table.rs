@@ -19,8 +19,8 @@ use rusqlite::{Connection, Error, Result, ffi};
 use super::System;
 use super::contents::{self, Table};
 use crate::Relation;
-use crate::schema::names::quote;
-use crate::schema::sqlite_text::storage;
+use crate::parse::names::quote;
+use crate::pg_type::storage;
 
 /// Makes a relation known to a connection under the relation's name.
 pub(super) fn register(

@@ -22,7 +22,7 @@ pub(in crate::analyze) fn no_function(name: &str, types: &[PgType], failure: &Fa
     }
     match failure {
         Failure::None if name.contains("_tsvector") || name.contains("_tsquery") => {
-            crate::analyze::types::no_text_search()
+            crate::parse::types::no_text_search()
         }
         Failure::None => {
             SqlError::new(SqlState::UNDEFINED_FUNCTION, format!("function {call} does not exist"))

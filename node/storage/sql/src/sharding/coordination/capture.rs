@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::functions::{Context as Call, FunctionFlags};
-use rusqlite::types::{Assign, ValueRef};
-use rusqlite::{Connection, Params, ToSql};
-use serde::{Deserialize, Serialize};
+use rusqlite::{Connection, Params};
 
+use super::Datum;
 use super::unique_key::TableRules;
 use crate::catalog_store::store_error;
 use crate::functions::raise;
@@ -16,47 +15,6 @@ use crate::{Catalog, Executor, SqlError, SqlState};
 
 /// Rows that one message between shards may hold.
 const MAX_ROWS: usize = 4_000_000;
-
-/// A value in its stored form.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Datum {
-    Null,
-    Integer(i64),
-    Text(String),
-    Real { bits: u64 },
-    Blob { bytes: Vec<u8> },
-}
-
-impl From<ValueRef<'_>> for Datum {
-    fn from(value: ValueRef<'_>) -> Self {
-        match value {
-            ValueRef::Null => Self::Null,
-            ValueRef::Integer(number) => Self::Integer(number),
-            ValueRef::Text(text) => Self::Text(String::from_utf8_lossy(text).into_owned()),
-            ValueRef::Real(number) => Self::Real { bits: number.to_bits() },
-            ValueRef::Blob(bytes) => Self::Blob { bytes: bytes.to_vec() },
-        }
-    }
-}
-
-impl Datum {
-    pub(super) fn value(&self) -> ValueRef<'_> {
-        match self {
-            Self::Null => ValueRef::Null,
-            Self::Integer(number) => ValueRef::Integer(*number),
-            Self::Text(text) => ValueRef::Text(text.as_bytes()),
-            Self::Real { bits } => ValueRef::Real(f64::from_bits(*bits)),
-            Self::Blob { bytes } => ValueRef::Blob(bytes),
-        }
-    }
-}
-
-impl ToSql for Datum {
-    fn to_sql(&self, target: Assign) -> rusqlite::Result<()> {
-        self.value().to_sql(target)
-    }
-}
 
 /// The arguments of one call of `rung_capture`: a number that the caller chooses, and values.
 pub(super) type Record = (u32, Vec<Datum>);

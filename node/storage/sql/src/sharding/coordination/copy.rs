@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::UniqueValues;
 use crate::analyze::Plan;
-use crate::sharding::keys::check_foreign_keys_of;
+use crate::catalog::shard_keys::check_foreign_keys_of;
 use crate::{Executor, Relation, SqlError};
 
 impl Executor {

@@ -6,8 +6,8 @@ use sqlparser::ast::{self, AlterColumnOperation, AlterTableOperation, CommentObj
 
 use super::{Checks, Need};
 use crate::analyze::{quoted, quoted_string};
-use crate::schema::names;
-use crate::sharding::keys::{check_foreign_keys_of, declared_in, keyed_tables, may_be_key};
+use crate::catalog::shard_keys::{check_foreign_keys_of, declared_in, keyed_tables, may_be_key};
+use crate::parse::names;
 use crate::sharding::{Share, Spread, comment_with, key_of, share, spread_of};
 use crate::statement::{Body, Statement};
 use crate::{Catalog, Complete, Context, Executor, Relation, RelationKind, SqlError, SqlState};

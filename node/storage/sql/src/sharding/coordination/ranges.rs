@@ -8,7 +8,7 @@ use rusqlite::params;
 use serde::{Deserialize, Serialize};
 
 use crate::analyze::quoted;
-use crate::sharding::catalogs::first_value;
+use crate::catalog_store::shard::first_value;
 use crate::sharding::{Share, key_of, share};
 use crate::{Executor, SqlError};
 

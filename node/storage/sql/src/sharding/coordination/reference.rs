@@ -10,12 +10,12 @@ use rusqlite::config::DbConfig;
 use rusqlite::params_from_iter;
 use serde::{Deserialize, Serialize};
 
-use super::capture::Datum;
+use super::Datum;
 use super::replay::RowEntry;
 use super::{Need, internal};
 use crate::analyze::{Tag, quoted};
+use crate::catalog::shard_keys::check_foreign_keys_of;
 use crate::catalog_store::store_error;
-use crate::sharding::keys::check_foreign_keys_of;
 use crate::sharding::{Share, Spread, key_of, share, spread_of};
 use crate::{
     Complete, Constraint, ConstraintKind, Context, Executor, Relation, SqlError, SqlState,

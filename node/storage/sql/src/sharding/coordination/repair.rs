@@ -6,13 +6,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sqlparser::ast::{self, AlterTableOperation, RenameTableNameKind};
 
-use super::capture::Datum;
+use super::Datum;
 use super::internal;
 use super::migration::check_key;
 use super::reference::{TableRows, column_list};
 use super::replay::RowEntry;
 use crate::analyze::quoted;
-use crate::schema::names;
+use crate::parse::names;
 use crate::sharding::parcel::{Item, Parcel, Unpack};
 use crate::sharding::{Share, SlotSet, key_of, share, spread_of};
 use crate::statement::Body;

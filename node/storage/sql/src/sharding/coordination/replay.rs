@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reference::{RowChange, TableRows};
 use super::{from_json, internal, to_json};
+use crate::catalog_store::shard::keep_sequences_apart;
 use crate::catalog_store::store_error;
 use crate::sharding::catalogs::{self, write_catalog};
 use crate::sharding::{Share, Spread, log_change, share, spread_of};
@@ -85,7 +86,7 @@ impl Executor {
             }
             // RESTART sets a sequence without changing the catalog.
             let catalog = self.catalog()?;
-            return catalogs::keep_sequences_apart(self.connection(), &catalog);
+            return keep_sequences_apart(self.connection(), &catalog);
         }
         match from_json(entry.as_bytes())? {
             RowEntry::Changes { table, changes } => self.apply_changes(share, &table, &changes),

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use rusqlite::params_from_iter;
 use serde::{Deserialize, Serialize};
 
-use super::capture::Datum;
+use super::Datum;
 use super::unique_key::{TableRules, UniqueKey, Written};
 use super::{Checks, Coordination, Need, RunPlan};
 use crate::analyze::{Plan, quoted};
-use crate::functions::hash_of_bytes;
-use crate::schema::names::quote_if_needed;
+use crate::parse::names::quote_if_needed;
 use crate::sharding::Share;
 use crate::values::encode_text;
+use crate::values::hash::hash as hash_of_bytes;
 use crate::{Complete, Context, Executor, PgType, SqlError, SqlState, TypeUse};
 
 /// What an INSERT does when it conflicts on an arbiter.

@@ -7,10 +7,10 @@ use sqlparser::ast::{self, AssignmentTarget, ConflictTarget, Expr, ObjectName, S
 
 use super::OnConflict;
 use crate::analyze::{Tag, collated, quoted, translate_expression, type_of_expression};
+use crate::catalog::shard_keys::check_foreign_keys_of;
+use crate::catalog::split_key;
+use crate::parse::names::{ident, quote_if_needed};
 use crate::parse::parse_expression;
-use crate::schema::names::{ident, quote_if_needed};
-use crate::schema::sqlite_text::split_key;
-use crate::sharding::keys::check_foreign_keys_of;
 use crate::sharding::{Spread, key_of, spread_of};
 use crate::statement::{Body, Statement};
 use crate::{Catalog, ConstraintKind, Context, Executor, Relation, SqlError, walk};

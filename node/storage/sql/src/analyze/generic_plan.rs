@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use rusqlite::types::Value;
 use rusqlite::{Connection, Statement, StatementStatus};
 
-use super::regex_indexes::unquoted_offsets;
-use super::run::plan_lines;
+use super::probe::plan_lines;
+use crate::catalog::regex_indexes::unquoted_offsets;
 
 /// The executions with custom plans at first, and after the generic plan has proved unsuitable.
 const FIRST_CUSTOM: u32 = 20;
@@ -34,12 +34,12 @@ impl Default for GenericPlan {
 
 impl GenericPlan {
     /// The form of `sql` to execute next.
-    pub(super) fn choose<'a>(&'a self, sql: &'a str) -> &'a str {
+    pub(crate) fn choose<'a>(&'a self, sql: &'a str) -> &'a str {
         if self.custom_left.load(Relaxed) == 0 { self.generic(sql) } else { sql }
     }
 
     /// Records an execution.
-    pub(super) fn record(
+    pub(crate) fn record(
         &self,
         connection: &Connection,
         executed: &Statement<'_>,
@@ -65,7 +65,7 @@ impl GenericPlan {
 }
 
 /// Replaces the occurrences that start outside string literals and quoted identifiers.
-pub(super) fn replace_unquoted(sql: &str, from: &str, to: &str) -> String {
+pub(crate) fn replace_unquoted(sql: &str, from: &str, to: &str) -> String {
     let (mut result, mut copied) = (String::new(), 0);
     for offset in unquoted_offsets(sql) {
         if offset >= copied && sql[offset..].starts_with(from) {

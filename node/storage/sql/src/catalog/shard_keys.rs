@@ -129,7 +129,7 @@ pub(crate) fn declare(relation: &Relation) -> Result<Option<Index>, SqlError> {
     Ok(Some(Index { oid: 0, name: String::new(), unique: false, keys, predicate: None }))
 }
 
-pub(super) fn may_be_key(data_type: &PgType) -> bool {
+pub(crate) fn may_be_key(data_type: &PgType) -> bool {
     matches!(
         data_type,
         PgType::Int2 | PgType::Int4 | PgType::Int8 | PgType::Text | PgType::Varchar | PgType::Uuid
@@ -182,7 +182,7 @@ pub(crate) fn check_foreign_keys(catalog: &Catalog) -> Result<(), SqlError> {
 }
 
 /// As [`check_foreign_keys`], for those of one table.
-pub(super) fn check_foreign_keys_of(
+pub(crate) fn check_foreign_keys_of(
     relation: &Relation,
     catalog: &Catalog,
 ) -> Result<(), SqlError> {

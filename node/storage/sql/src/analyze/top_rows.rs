@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use rusqlite::Connection;
 use rusqlite::types::Value;
 
-use super::run::{plan_lines, scalar};
+use super::probe::{plan_lines, scalar};
 use crate::analyze::{is_volatile, quoted};
-use crate::schema::names::quote_if_needed;
-use crate::schema::sqlite_text::split_key;
+use crate::catalog::split_key;
+use crate::parse::names::quote_if_needed;
 use crate::{Column, Relation};
 
 /// The index entries to look at for each requested row, and in total.
@@ -71,13 +71,13 @@ impl TopRows {
     }
 
     /// The restricted query, if it is worth trying and has the full result.
-    pub(super) fn choose(&self, connection: &Connection, values: &[Value]) -> Option<&str> {
+    pub(crate) fn choose(&self, connection: &Connection, values: &[Value]) -> Option<&str> {
         (self.is_preferred.load(Relaxed) && scalar::<bool>(connection, &self.check, values)?)
             .then_some(self.restricted.as_str())
     }
 
     /// Records an execution of the unrestricted query.
-    pub(super) fn record(
+    pub(crate) fn record(
         &self,
         connection: &Connection,
         sql: &str,

@@ -116,7 +116,7 @@ fn unknown(name: &str) -> SqlError {
     SqlError::new(SqlState::UNDEFINED_OBJECT, format!("type \"{name}\" does not exist"))
 }
 
-pub(super) fn no_text_search() -> SqlError {
+pub(crate) fn no_text_search() -> SqlError {
     SqlError::absent("full text search", "Use LIKE or a regular expression, or a search engine.")
 }
 

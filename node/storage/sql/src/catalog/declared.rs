@@ -8,8 +8,8 @@ use sqlparser::ast::{
     BinaryOperator, CreateIndex, CreateTableOptions, Expr, Ident, IndexColumn, SqlOption,
 };
 
-use super::names;
-use super::sqlite_text::split_key;
+use super::split_key;
+use crate::parse::names;
 use crate::{PgType, Relation};
 
 /// The ignored clauses of a table or view. Older versions drop them when they alter the relation.
@@ -46,7 +46,7 @@ impl Declared {
         *self == Self::default()
     }
 
-    pub(super) fn with_options(options: &CreateTableOptions) -> Self {
+    pub(crate) fn with_options(options: &CreateTableOptions) -> Self {
         let mut declared = Self::default();
         if let CreateTableOptions::With(options) = options {
             declared.parameters.set_all(options);
@@ -56,7 +56,7 @@ impl Declared {
 }
 
 impl Parameters {
-    pub(super) fn set_all(&mut self, options: &[SqlOption]) {
+    pub(crate) fn set_all(&mut self, options: &[SqlOption]) {
         for option in options {
             if let SqlOption::KeyValue { key, value } = option
                 && let Some(key) = key.0.last().and_then(|part| part.as_ident())
@@ -87,13 +87,13 @@ impl Parameters {
 }
 
 impl IndexClauses {
-    pub(super) fn including(columns: &[Ident], table: &Relation) -> Self {
+    pub(crate) fn including(columns: &[Ident], table: &Relation) -> Self {
         let columns = columns.iter().filter_map(|name| table.column(&names::ident(name)));
         Self { include: columns.map(|it| it.number).collect(), ..Self::default() }
     }
 
     /// `None` if PostgreSQL's method cannot build such an index, which then moves as a B-tree.
-    pub(super) fn of(index: &CreateIndex, table: &Relation) -> Option<Self> {
+    pub(crate) fn of(index: &CreateIndex, table: &Relation) -> Option<Self> {
         let method = index.using.as_ref().map(|it| it.to_string().to_lowercase());
         let method = method.filter(|it| it != "btree");
         let is_sorted = index.columns.iter().any(|it| it.column.options != Default::default());
@@ -138,7 +138,7 @@ fn class(key: &IndexColumn) -> String {
 }
 
 /// Forgets the operator classes of a column that gets a type which they do not accept.
-pub(super) fn retype(table: &mut Relation, position: usize, new: &PgType) {
+pub(crate) fn retype(table: &mut Relation, position: usize, new: &PgType) {
     let column = &table.columns[position];
     let is_string = |it: &PgType| matches!(it, PgType::Text | PgType::Varchar);
     if column.data_type.base == *new || is_string(&column.data_type.base) && is_string(new) {
@@ -150,13 +150,4 @@ pub(super) fn retype(table: &mut Relation, position: usize, new: &PgType) {
         let keys = index.keys.iter().zip(&mut clauses.classes);
         keys.filter(|(key, _)| split_key(key).0 == name).for_each(|(_, class)| class.clear());
     }
-}
-
-/// Forgets the clauses of dropped indexes and constraints.
-pub(super) fn prune(table: &mut Relation) {
-    let mut oids = super::apply::index_oids(table);
-    oids.extend(table.constraints.iter().map(|it| it.oid));
-    table.declared.indexes.retain(|oid, _| oids.contains(oid));
-    table.declared.match_full.retain(|oid| oids.contains(oid));
-    table.declared.no_inherit.retain(|oid| oids.contains(oid));
 }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use rusqlite::types::ValueRef;
 
-use crate::functions::hash_of_bytes;
+use crate::values::hash::hash as hash_of_bytes;
 
 /// How many there are.
 pub const SLOTS: u16 = 16_384;

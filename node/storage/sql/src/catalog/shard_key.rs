@@ -4,8 +4,8 @@ use std::fmt;
 
 use rusqlite::types::{Value, ValueRef};
 
-use super::slots::{combined_slot, slot_of};
-use crate::schema::names::quote_if_needed;
+use crate::parse::names::quote_if_needed;
+use crate::values::slots::{combined_slot, slot_of};
 use crate::values::{decode_text, encode_text};
 use crate::{Column, Context, Relation, SqlError, SqlState};
 
@@ -26,7 +26,7 @@ impl ShardKey {
 
     /// Parses what follows `shard key` in a comment. Prose may follow the key, so a word after
     /// a comma counts as a column only if no other word follows it.
-    pub(super) fn from_comment(text: &str) -> Option<Self> {
+    pub(crate) fn from_comment(text: &str) -> Option<Self> {
         fn name(text: &str) -> (&str, &str) {
             let end = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
             (&text[..end], text[end..].trim_start_matches(['"', ' ']))
@@ -78,7 +78,7 @@ impl ShardKey {
 
     /// The expression for the slot of a row in SQLite's dialect.
     pub(crate) fn slot_sql(&self) -> String {
-        self.expression(crate::analyze::quoted)
+        self.expression(crate::parse::names::quote)
     }
 
     fn expression(&self, quote: fn(&str) -> String) -> String {
@@ -89,7 +89,7 @@ impl ShardKey {
     }
 
     /// Parses a key value. Those of a composite key are one CSV record: `42,"a, b"`.
-    pub(super) fn parse_values(
+    pub(crate) fn parse_values(
         &self,
         relation: &Relation,
         text: &str,
@@ -107,7 +107,7 @@ impl ShardKey {
     }
 
     /// The inverse of [`ShardKey::parse_values`].
-    pub(super) fn format_values(
+    pub(crate) fn format_values(
         &self,
         relation: &Relation,
         values: &[Value],
