@@ -14,9 +14,11 @@ mod guards;
 mod keys;
 mod lifted;
 mod like_ranges;
+mod locks;
 mod plans;
 mod regex_indexes;
 mod run;
+mod shard_hook;
 mod touched;
 
 use std::sync::Arc;
@@ -28,15 +30,17 @@ pub use copy_in::CopyIn;
 pub use copy_split::{CopyRow, CopySplit};
 pub(crate) use copy_text::write_text as write_copy_text;
 
+pub(crate) use copy_split::KeyFields;
+pub use shard_hook::SCHEMA_NOTICE;
+pub(crate) use shard_hook::{RunPlan, ShardHook};
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};
 use crate::context::{Context, SharedContext};
-use crate::mirror::{Interruption, Tracker};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
 use crate::row_locks::LockLog;
-use crate::sharding::coordination::WriteState;
-use crate::sharding::{self, Given, Route, SLOTS, Share, route};
+use crate::row_locks::observer::Interruption;
+
 use crate::statement::{Body, CopyDirection, Kind, SessionCommand, Statement};
 use crate::system::{SequenceValues, System};
 use crate::tape::Tape;
@@ -66,10 +70,7 @@ pub struct Executor {
     system: System,
     plans: Plans,
     noted: Noted,
-    /// The share that was read last.
-    pub(crate) known_share: Option<Arc<Share>>,
-    pub(crate) write_state: WriteState,
-    pub(crate) tracker: Option<Arc<Tracker>>,
+    pub(crate) write_state: <Self as ShardHook>::State,
     pub(crate) locks: LockLog,
     written: Written,
     /// Where rows are written before they are given to the sink.
@@ -96,8 +97,7 @@ impl Executor {
             CatalogState::of(&mut connection).map_err(|error| errors::plain(&error))?;
         let system = System::register(&connection, &context, given)
             .map_err(|error| errors::plain(&error))?;
-        let write_state =
-            WriteState::register(&connection).map_err(|error| errors::plain(&error))?;
+        let write_state = Self::register(&connection).map_err(|error| errors::plain(&error))?;
         let locks = LockLog::register(&connection).map_err(|error| errors::plain(&error))?;
         Ok(Self {
             connection,
@@ -109,9 +109,7 @@ impl Executor {
             omits_collations: false,
             plans: Plans::new(),
             noted,
-            known_share: None,
             write_state,
-            tracker: None,
             locks,
             written: Written::default(),
             buffer: Vec::new(),
@@ -232,54 +230,19 @@ impl Executor {
         context: &Context,
         rows: &mut dyn RowSink,
     ) -> Result<Complete, SqlError> {
-        let told = self.check_share(statement, parameter_types, parameters, context)?;
+        let catalog = self.catalog()?;
+        refuse_if_moved(&catalog)?;
+        let told = match catalog.shard {
+            Some(_) => self.admit(statement, parameter_types, parameters, context)?,
+            None => None,
+        };
         let mut complete =
             self.execute_here(statement, parameter_types, parameters, formats, context, rows)?;
         if told.is_some() && matches!(statement.kind(), Kind::Read) {
-            complete.notices.push(format!("{}{}", sharding::SCHEMA_NOTICE, self.catalog.version));
+            complete.notices.push(format!("{}{}", SCHEMA_NOTICE, self.catalog.version));
         }
         complete.notices.extend(told);
         Ok(complete)
-    }
-
-    /// Refuses what another shard has rows of. What Rung itself reads is told which slots
-    /// it is about, as a notice.
-    fn check_share(
-        &mut self,
-        statement: &Statement,
-        types: &[Option<PgType>],
-        parameters: &Parameters,
-        context: &Context,
-    ) -> Result<Option<String>, SqlError> {
-        let catalog = self.catalog()?;
-        refuse_if_moved(&catalog)?;
-        if catalog.shard.is_none() || matches!(statement.body(), Body::Shard(_)) {
-            return Ok(None);
-        }
-        let Some(share) = self.share()? else { return Ok(None) };
-        self.refuse_while_restoring(&share)?;
-        if context.is_internal {
-            return Ok(Some(share.slots.to_string()));
-        }
-        let is_whole = share.shard == 0 && share.slots.len() == usize::from(SLOTS);
-        if !is_whole && statement.fills_new_table() {
-            let hint = "Create the table, and then insert the rows.";
-            return Err(SqlError::not_supported("a new table from rows of several shards", hint));
-        }
-        let given = Given { types, parameters, context };
-        let is_here = is_whole
-            || context.coordination.as_ref().is_some_and(|it| it.is_redirected)
-            || match route(statement, &given, &catalog)? {
-                Route::Anywhere => true,
-                Route::First => share.shard == 0,
-                Route::Slot(slot) => share.slots.contains(slot),
-                Route::Everywhere => false,
-            };
-        if is_here {
-            return Ok(None);
-        }
-        let what = "the rows of the statement are on another shard";
-        Err(SqlError::new(SqlState::ROWS_ELSEWHERE, what))
     }
 
     #[allow(clippy::too_many_arguments)] // those of `execute`
@@ -298,12 +261,12 @@ impl Executor {
                 self.writes_anything();
                 self.context.set(context);
                 let command = command.clone();
-                self.shard_command(&command, parameters, context, rows)
+                self.run_shard_command(&command, parameters, context, rows)
             }
             (Kind::Schema | Kind::Vacuum, _) => {
                 statement.rewritten_tables().for_each(|it| self.locks.lock_table(&it, false));
                 self.locks.set_paused(&self.connection, true);
-                let complete = self.change_schema_on_shard(statement, context);
+                let complete = self.migrate(statement, context);
                 self.locks.set_paused(&self.connection, false);
                 complete
             }
@@ -318,7 +281,7 @@ impl Executor {
                 let result = match plan.target.is_some() {
                     true => {
                         self.checking_keys(&plan, &values, context, |it| match it.catalog.shard {
-                            Some(_) => it.write_on_shard(statement, &plan, context, &mut run),
+                            Some(_) => it.write(statement, &plan, context, &mut run),
                             None => run(it, &plan),
                         })
                     }

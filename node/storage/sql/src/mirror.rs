@@ -12,12 +12,13 @@ use std::sync::Arc;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
 
-pub(crate) use tracker::KeyValue;
-pub use tracker::{ChangedRows, Interruption, Tracker};
+pub use crate::row_locks::observer::Interruption;
+pub use tracker::{ChangedRows, Tracker};
 use tracker::{Keys, Table};
 
 use crate::executor::write_copy_text;
 use crate::parse::names::quote;
+use crate::row_locks::observer::KeyValue;
 use crate::script::{HEAD, ScriptError};
 use crate::system::{encode_with_names, type_text};
 use crate::{

@@ -5,6 +5,7 @@
 
 mod hook;
 mod log;
+pub(crate) mod observer;
 mod table_keys;
 
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -15,6 +15,7 @@ mod constants;
 pub mod coordination;
 mod drawn;
 mod gather;
+mod hook;
 mod join;
 mod mentions;
 mod one_row;
@@ -32,8 +33,9 @@ pub use advise::{Advice, Fate, Seen, advise};
 pub use catalogs::read_catalog;
 
 pub use crate::catalog::shard_keys::{Spread, comment_with, key_of, slot_of_key, spread_of};
+pub use crate::executor::SCHEMA_NOTICE;
 pub use drawn::Drawn;
-pub use gather::{Gather, Gathering, SCHEMA_NOTICE, gathering};
+pub use gather::{Gather, Gathering, gathering};
 pub use join::{JoinError, join_shards};
 
 pub use crate::catalog::shard_key::ShardKey;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::copy_records::Records;
 use super::copy_split::KeyFields;
-use super::{Executor, errors};
+use super::{Executor, ShardHook, errors};
 use crate::analyze::{Plan, quoted};
 use crate::catalog::oids::resolve_names;
 use crate::context::Context;
 use crate::result::Complete;
-use crate::sharding::{SLOTS, Share, key_of};
 use crate::statement::{CopyCommand, CopyFormat, CopySource};
-use crate::{Relation, SqlError, SqlState};
+use crate::values::slots::SlotSet;
+use crate::{SqlError, SqlState};
 
 /// A COPY in progress. It belongs to the transaction in which it began.
 pub struct CopyIn {
@@ -21,7 +21,7 @@ pub struct CopyIn {
     /// A deferred foreign key was already violated when it began.
     was_violated: bool,
     /// On a shard, every row must belong to one of its slots.
-    shard: Option<(KeyFields, Arc<Share>)>,
+    shard: Option<(KeyFields, SlotSet)>,
 }
 
 impl CopyIn {
@@ -33,10 +33,10 @@ impl CopyIn {
     pub fn format(&self) -> CopyFormat {
         self.records.format()
     }
-}
 
-fn on_another_shard() -> SqlError {
-    SqlError::new(SqlState::ROWS_ELSEWHERE, "the rows of the COPY belong to another shard")
+    pub(crate) fn on_another_shard() -> SqlError {
+        SqlError::new(SqlState::ROWS_ELSEWHERE, "the rows of the COPY belong to another shard")
+    }
 }
 
 /// Executes an INSERT that may have a RETURNING clause.
@@ -79,7 +79,7 @@ impl Executor {
         let statement = crate::parse(&text)?.remove(0);
         let known: Vec<_> = records.types.iter().map(|one| Some(one.base.clone())).collect();
         let plan = self.plan(&statement, &known, context)?;
-        let shard = self.slot_check(relation, &records.names, context)?;
+        let shard = self.admit_copy(relation, &records.names, context)?;
         Ok(CopyIn {
             records,
             plan,
@@ -87,29 +87,6 @@ impl Executor {
             was_violated: self.deferred_violation().is_some(),
             shard,
         })
-    }
-
-    /// What rows are checked against, unless this file takes all rows of the table.
-    fn slot_check(
-        &mut self,
-        relation: &Relation,
-        names: &[String],
-        context: &Context,
-    ) -> Result<Option<(KeyFields, Arc<Share>)>, SqlError> {
-        let Some(share) = self.share()? else { return Ok(None) };
-        self.refuse_while_restoring(&share)?;
-        let is_whole = share.shard == 0 && share.slots.len() == usize::from(SLOTS);
-        match key_of(relation) {
-            _ if is_whole => Ok(None),
-            None if share.shard == 0 => Ok(None),
-            // A client's own COPY comes here from a node that has missed the split.
-            Some(key) if context.is_internal => {
-                let fields = KeyFields::of(&key, relation, names).ok_or_else(on_another_shard)?;
-                self.begin_shard_copy(relation)?;
-                Ok(Some((fields, share)))
-            }
-            _ => Err(on_another_shard()),
-        }
     }
 
     /// Takes a piece of the data and inserts the rows that it completes. After an error
@@ -152,7 +129,7 @@ impl Executor {
         self.context.set(context);
         self.context.lock().effects = effects;
         let sql = match copy.shard {
-            Some(_) => self.capturing_insert(&copy.plan)?,
+            Some(_) => self.copy_statement(&copy.plan)?,
             None => copy.plan.sql.clone(),
         };
         let prepared = self.connection.prepare_cached(&sql);
@@ -162,10 +139,10 @@ impl Executor {
             let values = records.values(&fields, context)?.into_iter().zip(&copy.plan.parameters);
             let values = values.map(|(value, base)| resolve_names(value, base, &self.catalog));
             let values = values.collect::<Result<Vec<_>, _>>()?;
-            if let Some((key, share)) = &copy.shard {
+            if let Some((key, slots)) = &copy.shard {
                 let slot = key.slot(&fields, records.format(), context);
-                if !share.slots.contains(slot.map_err(|error| records.located(error, None))?) {
-                    return Err(on_another_shard());
+                if !slots.contains(slot.map_err(|error| records.located(error, None))?) {
+                    return Err(CopyIn::on_another_shard());
                 }
             }
             crate::analyze::probe::bind(&mut statement, &values)

@@ -13,7 +13,7 @@ use crate::values::{decode_binary, decode_text, encode_binary};
 use crate::{Catalog, Column, Context, Relation, SqlError, SqlState, Statement};
 
 /// The columns of a shard key, each with its position in the records.
-pub(super) struct KeyFields {
+pub(crate) struct KeyFields {
     table: String,
     columns: Vec<(usize, Column)>,
 }

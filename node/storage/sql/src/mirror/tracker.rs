@@ -5,55 +5,15 @@ use std::ffi::c_int;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rusqlite::types::{Assign, ValueRef};
-use rusqlite::{Connection, ToSql};
+use rusqlite::Connection;
 
 use super::MirrorError;
 use crate::parse::names::quote;
+use crate::row_locks::observer::{Interruption, KeyValue, MAX_KEY_BYTES, RowObserver};
 use crate::{Catalog, Executor};
 
-/// The memory for the keys of one round.
-const MAX_KEY_BYTES: usize = 256 << 20;
 /// The memory that a value takes beyond its bytes.
 const VALUE_OVERHEAD: usize = 96;
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) enum KeyValue {
-    Null,
-    Integer(i64),
-    /// The bits of an `f64`.
-    Real(u64),
-    Text(Vec<u8>),
-    Blob(Vec<u8>),
-}
-
-impl KeyValue {
-    pub fn new(value: ValueRef<'_>) -> Self {
-        match value {
-            ValueRef::Null => Self::Null,
-            ValueRef::Integer(it) => Self::Integer(it),
-            ValueRef::Real(it) => Self::Real(it.to_bits()),
-            ValueRef::Text(it) => Self::Text(it.to_vec()),
-            ValueRef::Blob(it) => Self::Blob(it.to_vec()),
-        }
-    }
-
-    pub fn get(&self) -> ValueRef<'_> {
-        match self {
-            Self::Null => ValueRef::Null,
-            Self::Integer(it) => ValueRef::Integer(*it),
-            Self::Real(it) => ValueRef::Real(f64::from_bits(*it)),
-            Self::Text(it) => ValueRef::Text(it),
-            Self::Blob(it) => ValueRef::Blob(it),
-        }
-    }
-}
-
-impl ToSql for KeyValue {
-    fn to_sql(&self, target: Assign) -> rusqlite::Result<()> {
-        self.get().to_sql(target)
-    }
-}
 
 pub(super) type Keys = BTreeSet<Vec<KeyValue>>;
 
@@ -114,19 +74,6 @@ impl Table {
     }
 }
 
-/// Why changes are not recorded anymore.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Interruption {
-    #[error("a schema change or VACUUM FULL intervened")]
-    Schema,
-    #[error("the primary changed or restarted")]
-    Primary,
-    #[error("the keys of the changed rows exceed {} MiB", MAX_KEY_BYTES >> 20)]
-    TooManyChanges,
-    #[error("it was canceled")]
-    Canceled,
-}
-
 /// The changes of one connection.
 #[derive(Debug)]
 pub struct Tracker {
@@ -155,13 +102,14 @@ impl Tracker {
         }
         Ok(())
     }
+}
 
-    pub(crate) fn record(
-        &self,
-        table: &str,
-        rowid: i64,
-        column: impl Fn(c_int) -> Option<KeyValue>,
-    ) {
+impl RowObserver for Tracker {
+    fn interrupt(&self, reason: Interruption) {
+        self.stop(reason);
+    }
+
+    fn record(&self, table: &str, rowid: i64, column: &dyn Fn(c_int) -> Option<KeyValue>) {
         let mut changed = self.changed.lock();
         let Ok(rows) = &mut *changed else { return };
         let found = self.tables.get_key_value(table).and_then(|(name, table)| {
@@ -197,20 +145,13 @@ impl Executor {
         }
         let changed = Mutex::new(Ok(ChangedRows::default()));
         let tracker = Arc::new(Tracker { catalog, tables, changed });
-        self.locks.set_tracker(Some(Arc::clone(&tracker)));
-        self.tracker = Some(Arc::clone(&tracker));
+        self.locks.observe(Arc::clone(&tracker) as _);
         Ok(tracker)
-    }
-
-    pub fn stop_tracking(&mut self, reason: Interruption) {
-        let Some(tracker) = self.tracker.take() else { return };
-        self.locks.set_tracker(None);
-        tracker.stop(reason);
     }
 
     /// Removes and returns the recorded changes. No other transaction may be open.
     pub fn take_changes(&mut self, tracker: &Tracker) -> Result<ChangedRows, MirrorError> {
-        if !self.tracker.as_deref().is_some_and(|own| std::ptr::eq(own, tracker)) {
+        if !self.locks.is_observed_by(tracker) {
             tracker.stop(Interruption::Primary);
         } else if self.catalog()?.version != tracker.catalog.version {
             tracker.stop(Interruption::Schema);

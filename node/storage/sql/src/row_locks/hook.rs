@@ -14,7 +14,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
 use super::log::{LockLog, Log, Row};
-use crate::mirror::KeyValue;
+use super::observer::KeyValue;
 
 type Hook = unsafe extern "C" fn(
     *mut c_void,
@@ -50,7 +50,7 @@ impl LockLog {
     pub fn set_paused(&self, connection: &Connection, is_paused: bool) {
         let mut log = self.0.lock();
         log.is_paused = is_paused;
-        let hook = (!is_paused || log.tracker.is_some()).then_some(on_change as Hook);
+        let hook = (!is_paused || log.observer.is_some()).then_some(on_change as Hook);
         let data = Arc::as_ptr(&self.0).cast_mut().cast();
         // SAFETY: the connection is open, and its function `rung_lock` keeps `data` alive.
         unsafe { sqlite3_preupdate_hook(connection.handle(), hook, data) };
@@ -80,9 +80,9 @@ unsafe extern "C" fn on_change(
     let old = (action != ffi::SQLITE_INSERT).then_some::<Row<'_, '_>>((old_rowid, &old));
     let new = (action != ffi::SQLITE_DELETE).then_some::<Row<'_, '_>>((new_rowid, &new));
     let mut log = log.lock();
-    if let Some(tracker) = &log.tracker {
+    if let Some(observer) = &log.observer {
         for (rowid, value) in [old, new].into_iter().flatten() {
-            tracker.record(&table, rowid, |column| value(column).map(KeyValue::new));
+            observer.record(&table, rowid, &|column| value(column).map(KeyValue::new));
         }
     }
     // Transactions do not wait for each other at sequences and other internal tables.

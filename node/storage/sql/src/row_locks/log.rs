@@ -10,11 +10,11 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 
+use super::observer::{Interruption, KeyValue, RowObserver};
 use super::table_keys::{Key, TableKeys};
 use super::{Footprint, Lock, NOWAIT, hash, key_of};
 use crate::analyze::{Plan, Tag, is_volatile};
-use crate::mirror::{KeyValue, Tracker};
-use crate::{Catalog, Complete, Executor, SqlError, SqlState, Statement};
+use crate::{Catalog, Complete, SqlError, SqlState, Statement};
 
 /// A transaction that needs more locks than this locks whole tables instead.
 const MAX_LOCKS: usize = 16_384;
@@ -28,7 +28,7 @@ pub(crate) struct LockLog(pub(super) Arc<Mutex<Log>>);
 
 #[derive(Default)]
 pub(super) struct Log {
-    pub tracker: Option<Arc<Tracker>>,
+    pub observer: Option<Arc<dyn RowObserver>>,
     pub is_paused: bool,
     catalog: Arc<Catalog>,
     tables: HashMap<String, Arc<TableKeys>>,
@@ -196,8 +196,17 @@ impl LockLog {
         (log.catalog, log.tables) = (Arc::clone(catalog), HashMap::new());
     }
 
-    pub fn set_tracker(&self, tracker: Option<Arc<Tracker>>) {
-        self.0.lock().tracker = tracker;
+    pub fn observe(&self, observer: Arc<dyn RowObserver>) {
+        self.0.lock().observer = Some(observer);
+    }
+
+    pub fn is_observed_by(&self, observer: &dyn RowObserver) -> bool {
+        self.0.lock().observer.as_deref().is_some_and(|own| std::ptr::addr_eq(own, observer))
+    }
+
+    pub fn stop_observing(&self, reason: Interruption) {
+        let observer = self.0.lock().observer.take();
+        observer.inspect(|it| it.interrupt(reason));
     }
 
     pub fn lock_table(&self, table: &str, nowait: bool) {
@@ -260,30 +269,25 @@ fn evaluate(connection: &Connection, sql: &str, values: &[impl ToSql]) -> Vec<Ve
     rows.unwrap_or_default()
 }
 
-impl Executor {
-    /// Call this when a transaction begins, also one that is part of a batch.
-    pub fn reset_locks(&mut self) {
+impl LockLog {
+    pub fn reset(&self, connection: &Connection) {
         // A schema change has panicked.
-        if self.locks.0.lock().is_paused {
-            self.locks.set_paused(self.connection(), false);
+        if self.0.lock().is_paused {
+            self.set_paused(connection, false);
         }
-        let mut log = self.locks.0.lock();
+        let mut log = self.0.lock();
         (log.count, log.inserted, log.children, log.statement) = Default::default();
     }
 
-    /// Runs `work`, and returns what it has touched. With `hashes_values`, the digest covers the
-    /// written values.
-    pub fn tracing_locks<R>(
-        &mut self,
-        hashes_values: bool,
-        work: impl FnOnce(&mut Self) -> R,
-    ) -> (R, Footprint) {
-        self.locks.0.lock().statement = StatementLog { hashes_values, ..StatementLog::default() };
-        let result = work(self);
-        let mut log = self.locks.0.lock();
+    pub fn begin_statement(&self, hashes_values: bool) {
+        self.0.lock().statement = StatementLog { hashes_values, ..StatementLog::default() };
+    }
+
+    pub fn end_statement(&self, connection: &Connection) -> Footprint {
+        let mut log = self.0.lock();
         for (keys, index, values, modes) in std::mem::take(&mut log.statement.computed) {
             // An index expression neither writes nor locks, so the query does not need the log.
-            for row in evaluate(self.connection(), &keys.computed[index].0, &values) {
+            for row in evaluate(connection, &keys.computed[index].0, &values) {
                 log.lock(keys.id, key_of(keys.id, row.iter().map(|value| (0, value.get()))), modes);
             }
         }
@@ -291,11 +295,10 @@ impl Executor {
         let StatementLog { footprint, table_locks, has_failed, .. } = &mut log.statement;
         footprint.locks.iter_mut().filter(|_| *has_failed).for_each(|it| it.modes |= Lock::PROBE);
         footprint.locks.append(table_locks);
-        (result, std::mem::take(&mut log.statement).footprint)
+        std::mem::take(&mut log.statement).footprint
     }
 
-    /// Sets [`Footprint::timeout`] for the next statement.
-    pub fn set_lock_timeout(&mut self, timeout: Duration) {
-        self.locks.0.lock().statement.footprint.timeout = Some(timeout);
+    pub fn set_timeout(&self, timeout: Duration) {
+        self.0.lock().statement.footprint.timeout = Some(timeout);
     }
 }

@@ -373,10 +373,11 @@ impl Executor {
     /// The share of the database that this file has, if it was ever split.
     pub fn share(&mut self) -> Result<Option<std::sync::Arc<Share>>, SqlError> {
         let Some(shard) = self.catalog()?.shard else { return Ok(None) };
-        if let Some(new) = share::load(self.connection(), shard, self.known_share.as_deref())? {
-            self.known_share = Some(std::sync::Arc::new(new));
+        if let Some(new) = share::load(self.connection(), shard, self.write_state.share.as_deref())?
+        {
+            self.write_state.share = Some(std::sync::Arc::new(new));
         }
-        Ok(self.known_share.clone())
+        Ok(self.write_state.share.clone())
     }
 }
 

@@ -31,6 +31,7 @@ pub use unique::{OnConflict, Probed, UniqueValues, may_be_moot};
 use super::{SLOTS, Share, share};
 use crate::analyze::Plan;
 use crate::catalog_store::store_error;
+use crate::executor::RunPlan;
 use crate::{Complete, Context, Executor, SqlError, SqlState, Statement};
 
 /// What a refused statement needs from its session.
@@ -153,9 +154,6 @@ impl Request {
     }
 }
 
-/// Executes the plan of an INSERT, UPDATE or DELETE.
-pub(crate) type RunPlan<'a> = &'a mut dyn FnMut(&mut Executor, &Plan) -> Result<Complete, SqlError>;
-
 impl Executor {
     /// Executes a [`Request`] and returns its response.
     pub(super) fn coordinate(
@@ -244,7 +242,7 @@ impl Executor {
     }
 }
 
-fn is_whole(share: &Share) -> bool {
+pub(super) fn is_whole(share: &Share) -> bool {
     share.shard == 0 && share.slots.len() == usize::from(SLOTS)
 }
 

@@ -18,9 +18,6 @@ use crate::print::to_sql;
 use crate::statement::{CopySource, Kind, Statement};
 use crate::{Catalog, Column, ConstraintKind, PgType, Relation, RelationKind, SqlError};
 
-/// Begins the notice in which a shard reports its catalog version to an internal read.
-pub const SCHEMA_NOTICE: &str = "schema ";
-
 /// What is read of a table so that a statement can be executed elsewhere.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Gather {

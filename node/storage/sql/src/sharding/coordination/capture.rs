@@ -30,6 +30,8 @@ struct Buffers {
 #[derive(Default)]
 pub(crate) struct WriteState {
     buffers: Arc<Mutex<Buffers>>,
+    /// The share that was read last.
+    pub share: Option<Arc<crate::sharding::Share>>,
     /// The catalog that `rules` were derived from.
     pub(super) catalog: Arc<Catalog>,
     /// By table OID.
