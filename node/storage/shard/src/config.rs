@@ -201,3 +201,6 @@ impl Default for Limits {
         }
     }
 }
+
+/// A writer or reader thread exits after this long without work.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);

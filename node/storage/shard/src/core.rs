@@ -12,25 +12,25 @@ use rung_proto::NodeId;
 use rung_sql::SequenceValues;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::archive::Hold;
-use crate::claims::Claims;
+use crate::capture::gathering::UnderWay;
+use crate::capture::outbox::Outbox;
+use crate::capture::writes::WriteLog;
 use crate::config::ShardConfig;
-use crate::confirm::Unconfirmed;
-use crate::contention::Contention;
-use crate::desk::{CheckpointNeed, Desk, Waiting};
 use crate::error::ShardError;
-use crate::gathering::UnderWay;
-use crate::job::{Job, JobKind};
-use crate::outbox::Outbox;
-use crate::readers::Readers;
-use crate::scrub::Scrubbed;
+use crate::execute::claims::Claims;
+use crate::execute::confirm::Unconfirmed;
+use crate::execute::contention::Contention;
+use crate::execute::desk::{CheckpointNeed, Desk, Waiting};
+use crate::execute::job::{Job, JobKind};
+use crate::execute::write_lock::WriteLock;
+use crate::execute::writer_thread::WriterSignal;
+use crate::read::readers::Readers;
+use crate::replicate::archive::Hold;
+use crate::replicate::scrub::Scrubbed;
+use crate::replicate::tenancy::Tenancy;
 use crate::status::{CopyState, Stop};
-use crate::tenancy::Tenancy;
 use crate::token::Token;
 use crate::turn::Meter;
-use crate::write_lock::WriteLock;
-use crate::writer_thread::WriterSignal;
-use crate::writes::WriteLog;
 
 /// A copy's parts. Locks are taken in the order `write_lock`, `store`, `desk`.
 pub(crate) struct Core {

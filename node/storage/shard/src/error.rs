@@ -140,3 +140,7 @@ fn not_primary(primary: &Option<NodeId>) -> String {
         None => "the shard has no known primary".to_owned(),
     }
 }
+
+pub(crate) fn panicked() -> ShardError {
+    ShardError::Failed("panic; see the node's log for the location".to_owned())
+}

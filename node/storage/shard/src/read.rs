@@ -1,5 +1,10 @@
 //! Reads, on snapshots of what is settled.
 
+pub mod barrier;
+pub mod fresh;
+pub mod readers;
+pub mod trim;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,11 +15,11 @@ use rung_sql::Executor;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout_at;
 
-use crate::batch::panicked;
 use crate::cancel::Cancel;
 use crate::core::Core;
 use crate::error::ShardError;
-use crate::readers::{ReadConnection, Readers};
+use crate::error::panicked;
+use crate::read::readers::{ReadConnection, Readers};
 use crate::token::Token;
 use crate::turn::{Stopped, Turn};
 

@@ -13,25 +13,28 @@ use rung_proto::NodeId;
 use rung_sql::Executor;
 use tokio::sync::{oneshot, watch};
 
+use crate::apply::machine::Machine;
 use crate::cancel::Cancel;
-use crate::claim::Claim;
+use crate::capture::payload;
+use crate::capture::writes::Writes;
 use crate::config::{First, ShardConfig};
 use crate::core::Core;
-use crate::draft::Draft;
 use crate::error::{HandOverError, ShardError};
-use crate::fresh::Fresh;
-use crate::interactive::{Handle, WriteTransaction};
-use crate::job::{self, Boxed, Job, JobKind, Verdict, Write, Written};
-use crate::machine::Machine;
+use crate::execute::claim::Claim;
+use crate::execute::draft::Draft;
+use crate::execute::interactive::{Handle, WriteTransaction};
+use crate::execute::job::{self, Boxed, Job, JobKind, Verdict, Write, Written};
+use crate::execute::steps::Steps;
+use crate::execute::writer::Writer;
+use crate::execute::writer_thread;
+use crate::read::fresh::Fresh;
+use crate::read::trim;
 use crate::read::{ReadLevel, ReadTransaction, read_once};
+use crate::replicate::tenancy::{Eviction, Tenant};
+use crate::replicate::{hand_over, propose, take_over};
 use crate::status::{CopyState, ShardStatus, Stop};
-use crate::steps::Steps;
-use crate::tenancy::{Eviction, Tenant};
 use crate::token::Token;
 use crate::turn::{Length, Turn};
-use crate::writer::Writer;
-use crate::writes::Writes;
-use crate::{hand_over, payload, propose, take_over, trim, writer_thread};
 
 /// One copy of one shard on this node. Clones are the same copy.
 #[derive(Clone)]
@@ -104,7 +107,7 @@ impl Shard {
             Ok(group) => group,
             Err(error) => return Err(open_error(&core, error)),
         };
-        crate::confirm::spawn(Arc::clone(&core), group.clone());
+        crate::execute::confirm::spawn(Arc::clone(&core), group.clone());
         writer_thread::enable(&core);
         tokio::spawn(trim::run(Arc::downgrade(&core), core.config.limits.trim_after));
         tokio::spawn(propose::propose_all(Arc::clone(&core), group.clone()));
@@ -245,7 +248,7 @@ impl Shard {
     /// # Errors
     /// When it is not.
     pub fn check_token(&self, token: &Token) -> Result<(), ShardError> {
-        crate::fresh::check_token(&self.0.core, token)
+        crate::read::fresh::check_token(&self.0.core, token)
     }
 
     /// Which tables were written when, of all that was committed before the question.
