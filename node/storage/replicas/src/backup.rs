@@ -1,8 +1,12 @@
 //! Backups of databases: a file of SQLite with everything that was acknowledged
 //! before, and the way back.
 //!
-//! Databases are restored by `crate::restore`. Other stores are replaced here, in one transaction.
+//! Databases are restored by `crate::backup::restore`. Other stores are replaced here, in one transaction.
 
+pub mod ancestry;
+pub mod archive;
+pub mod offsite;
+pub mod restore;
 pub(crate) mod sharded;
 
 use std::path::{Path, PathBuf};
@@ -18,8 +22,8 @@ use rung_shard::{ReadLevel, Shard};
 use rung_sql::sharding::{JoinError, join_shards};
 use rung_system::durable;
 
-use crate::replicas::Storage;
-use crate::work::{ScratchDir, blocking};
+use crate::local::replicas::Storage;
+use crate::supervisor::work::{ScratchDir, blocking};
 
 pub const BACKUPS: &str = "backups";
 const MAX_RETRIES: u32 = 10;

@@ -13,35 +13,12 @@
 //!
 //! This crate serves no clients, and does not decide where copies belong.
 
-mod activity;
-mod analyzer;
-mod ancestry;
-mod archive;
 mod backup;
-mod changes;
-pub mod compactor;
-mod directory;
-pub mod findings;
-mod group;
-mod leases;
-mod lifecycle;
-mod manager;
-pub mod metrics;
-mod move_fence;
-pub mod offsite;
-mod reconcile;
-mod recover;
-mod replica;
-mod replicas;
-mod restore;
-mod room;
-mod scrub;
-pub mod status;
-mod suspicion;
-mod tail;
-mod tell;
-pub mod usage;
-mod work;
+mod embedded;
+mod local;
+mod report;
+mod sqlite;
+mod supervisor;
 
 use std::sync::Arc;
 
@@ -53,17 +30,23 @@ use rung_proto::{Code, Failure, encoding};
 use rung_runtime::{ChildSpec, service as handler};
 use rung_transport::{CallRefusal, IncomingCall};
 
-pub use archive::{content as archive_content, restore as restore_archive};
+pub use backup::archive::{content as archive_content, restore as restore_archive};
+pub use backup::offsite;
+pub use backup::restore::{Replacement, restore};
 pub use backup::{FetchShard, back_up, export_shard, local_shard};
-pub use leases::allow_read_leases;
-pub use move_fence::BLOCKING_FENCE;
-pub use replicas::{LocalReplica, ReplicaRecord, Storage};
-pub use restore::{Replacement, restore};
+pub use embedded::suspicion::is_gone;
+pub use local::leases::allow_read_leases;
+pub use local::replicas::{LocalReplica, ReplicaRecord, Storage};
+pub use report::findings;
+pub use report::metrics;
+pub use report::status;
+pub use report::usage;
 pub use rung_shard::Directory;
-pub use scrub::start as start_scrub;
-pub use suspicion::is_gone;
-pub use tail::everywhere as tails;
-pub use work::{Panicked, ScratchDir, Uninterrupted, blocking};
+pub use sqlite::compactor;
+pub use sqlite::move_fence::BLOCKING_FENCE;
+pub use sqlite::scrub::start as start_scrub;
+pub use sqlite::tail::everywhere as tails;
+pub use supervisor::work::{Panicked, ScratchDir, Uninterrupted, blocking};
 
 impl Storage {
     /// The storage of a node. Nothing is opened before its [`Storage::tasks`] run.
@@ -85,7 +68,7 @@ impl Storage {
             "database-scrub",
             handler(move |call: IncomingCall| {
                 let here = here.clone();
-                async move { scrub::serve(&here, call).await }
+                async move { sqlite::scrub::serve(&here, call).await }
             }),
         )?;
         Ok(storage)
@@ -94,17 +77,19 @@ impl Storage {
     /// The actors that manage the replicas. They serve both `db` and `queue`, so they start before
     /// the roles and stop after them.
     pub fn tasks(&self) -> Vec<ChildSpec> {
-        vec![manager::spec(self), suspicion::spec(self)]
+        vec![embedded::manager::spec(self), embedded::suspicion::spec(self)]
     }
 }
 
 /// Tells of the tails here.
 async fn tell_tails(storage: Storage, call: IncomingCall) -> Result<Bytes, CallRefusal> {
-    let question: tail::everywhere::Question = encoding::decode(&call.body).map_err(|error| {
-        Failure::new(Code::Usage, "a request from another node cannot be decoded").because(error)
-    })?;
+    let question: sqlite::tail::everywhere::Question =
+        encoding::decode(&call.body).map_err(|error| {
+            Failure::new(Code::Usage, "a request from another node cannot be decoded")
+                .because(error)
+        })?;
     let answered =
-        tokio::task::spawn_blocking(move || tail::everywhere::answer(&storage, &question));
+        tokio::task::spawn_blocking(move || sqlite::tail::everywhere::answer(&storage, &question));
     let answer = answered.await.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
     Ok(Bytes::from(encoding::encode(&answer?)))
 }

@@ -1,5 +1,25 @@
 //! An open replica: its Raft group and the actors that run beside it.
 
+pub mod archiver;
+pub mod claims;
+pub mod cuts;
+pub mod endpoints;
+pub mod error;
+pub mod handle;
+pub mod lease;
+pub mod manager;
+pub mod peers;
+pub mod placement;
+pub mod recover;
+pub mod replica;
+pub mod route;
+pub mod scratch;
+pub mod settings;
+pub mod state_machine;
+pub mod status;
+pub mod thread;
+pub mod uploader;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +47,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, spawn_blocking};
 
-use crate::manager::Observed;
-use crate::peers::{Peers, WalSource};
-use crate::replica::ReplicaMessage;
-use crate::state_machine::LedgerMachine;
-use crate::thread::Thread;
-use crate::{Replicas, archiver, lease, settings, uploader};
+use crate::member::handle::Replicas;
+use crate::member::manager::Observed;
+use crate::member::peers::{Peers, WalSource};
+use crate::member::replica::ReplicaMessage;
+use crate::member::state_machine::LedgerMachine;
+use crate::member::thread::Thread;
 
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a replica may replay nothing while its primary is ahead.
@@ -188,7 +208,8 @@ impl OpenReplica {
         let voters = watch::Sender::new(group.status().borrow().voters.clone());
         let (settings, is_leader) = (watch::Sender::new(settings), watch::Sender::new(false));
         let state = host.control.state();
-        let shard = crate::shards(&state).find(|(.., shard)| shard.group == group.id());
+        let shard =
+            crate::member::handle::shards(&state).find(|(.., shard)| shard.group == group.id());
         let config = ServerConfig {
             copy_rate: shard.and_then(|(.., shard)| copy_rate(shard, &state, &host.view())),
             home: home.clone(),

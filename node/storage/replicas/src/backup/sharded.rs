@@ -7,7 +7,7 @@ use rung_proto::{Code, Failure};
 use rung_shard::{Cancel, ReadLevel, Shard};
 use rung_sql::Executor;
 
-use crate::replicas::Storage;
+use crate::local::replicas::Storage;
 
 /// How long the request waits for the other shards to discard their rows.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);

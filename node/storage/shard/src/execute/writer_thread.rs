@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, MutexGuard};
 
-use crate::config::IDLE_TIMEOUT;
 use crate::core::Core;
 use crate::execute::desk::{CheckpointNeed, Desk};
 use crate::execute::writer::{self, Writer};

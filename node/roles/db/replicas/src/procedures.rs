@@ -1,0 +1,6 @@
+//! The jobs that change a database step by step: imports, moves, upgrades, roles and Citus.
+
+pub mod citus;
+pub mod import;
+pub mod migrate;
+pub mod upgrade;
