@@ -18,7 +18,7 @@ mod embedded;
 mod local;
 mod report;
 mod sqlite;
-mod supervisor;
+pub mod supervisor;
 
 use std::sync::Arc;
 

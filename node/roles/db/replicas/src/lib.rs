@@ -39,6 +39,7 @@ impl Replicas {
             claims: member::claims::Claims::default(),
             host: Arc::clone(host),
             imports: watch::Sender::default(),
+on_disk: watch::Sender::default(),
             scratch: member::scratch::ScratchSpace::new(host.data.join(DIRECTORY)),
             storage: storage.clone(),
             snapshots: watch::Sender::default(),

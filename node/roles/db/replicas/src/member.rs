@@ -9,7 +9,7 @@ pub mod handle;
 pub mod lease;
 pub mod manager;
 pub mod peers;
-pub mod placement;
+
 pub mod recover;
 pub mod replica;
 pub mod route;
@@ -48,13 +48,12 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, spawn_blocking};
 
 use crate::member::handle::Replicas;
-use crate::member::manager::Observed;
 use crate::member::peers::{Peers, WalSource};
-use crate::member::replica::ReplicaMessage;
 use crate::member::state_machine::LedgerMachine;
 use crate::member::thread::Thread;
+use rung_storage::supervisor::Observed;
+use rung_storage::supervisor::replica::{Reconcile, log_step, take_step};
 
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a replica may replay nothing while its primary is ahead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const CHILD_STOP_TIMEOUT: Duration = Duration::from_secs(25);
@@ -179,7 +178,7 @@ pub struct OpenReplica {
     uploader: Option<((Target, Option<u32>), Child)>,
     coordinator: Child,
     /// Present if the database runs Citus.
-    pub endpoints: Option<Child>,
+    endpoints: Option<Child>,
     lease: Child,
     server: Child,
     /// Runs the server's actor and the archiver.
@@ -194,7 +193,7 @@ impl OpenReplica {
         begin: Option<Begin>,
         settings: ServerSettings,
         thread: Thread,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) -> Self {
         let (host, home) = (Arc::clone(&replicas.host), replicas.home(group.id()));
         let (create, first_entry) = match begin {
@@ -283,8 +282,12 @@ impl OpenReplica {
         database: &DatabaseRecord,
         shard: &ShardRecord,
         now: &Observed,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) {
+        if database.postgres.citus.is_some() && self.endpoints.is_none() {
+            self.endpoints =
+                Some(cx.child(endpoints::spec(&self.replicas, database, &self.member)));
+        }
         self.settings.send_replace(settings::wanted(
             self.host.id,
             database,
@@ -339,7 +342,7 @@ impl OpenReplica {
         &mut self,
         shard: &ShardRecord,
         Observed { state, view, .. }: &Observed,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) -> Option<NodeId> {
         let status = self.member.group.status().borrow().clone();
         if !status.is_leader() || self.step.as_ref().is_some_and(|step| !step.is_finished()) {
@@ -369,7 +372,7 @@ impl OpenReplica {
             && let Some(node) =
                 CutLinks::of(view).better_leader(self.host.id, &group.voters, is_open)
         {
-            let transfer = take_step(MemberStep::HandOver(node), self.member.group.clone());
+            let transfer = change(MemberStep::HandOver(node), self.member.group.clone());
             self.step = Some(cx.spawn(transfer));
             return None;
         }
@@ -379,7 +382,7 @@ impl OpenReplica {
         )? {
             MemberStep::HandOver(node) => Some(node),
             step => {
-                self.step = Some(cx.spawn(take_step(step, self.member.group.clone())));
+                self.step = Some(cx.spawn(change(step, self.member.group.clone())));
                 None
             }
         }
@@ -399,21 +402,8 @@ impl OpenReplica {
     }
 }
 
-/// Errors are only logged, because the next reconcile pass plans a new step.
-async fn take_step(step: MemberStep, group: Group) {
-    let result = match &step {
-        MemberStep::AddLearner(node) => group.add_learner(*node, MEMBERSHIP_TIMEOUT).await,
-        MemberStep::RemoveLearner(node) => group.remove_learner(*node, MEMBERSHIP_TIMEOUT).await,
-        MemberStep::ChangeVoters(voters) => group.change_voters(voters, MEMBERSHIP_TIMEOUT).await,
-        MemberStep::HandOver(node) => group.transfer_leader(*node, MEMBERSHIP_TIMEOUT).await,
-    };
-    let name = &group.config().name;
-    match result {
-        Ok(()) => tracing::info!(role = "db", name, ?step, "the replicas of a database changed"),
-        Err(error) => {
-            tracing::warn!(role = "db", name, ?step, %error, "a membership change failed")
-        }
-    }
+async fn change(step: MemberStep, group: Group) {
+    log_step(&step, &group, take_step(&step, &group).await);
 }
 
 /// Extracts the voters and the leadership from a status that changes with every heartbeat.

@@ -14,7 +14,8 @@ use rung_control_plane::{State, View};
 use rung_proto::NodeId;
 use rung_shard::Shard;
 
-const CHANGE: Duration = Duration::from_secs(10);
+use crate::supervisor::replica::{log_step, take_step};
+
 const CATCH_UP: Duration = Duration::from_secs(20);
 /// How long another copy may take to take over.
 const HAND_OVER: Duration = Duration::from_secs(5);
@@ -73,33 +74,20 @@ pub fn next_step(
     })
 }
 
-/// Takes a step. Errors are logged: the next look tries again, or something else.
-pub async fn take(step: MemberStep, name: String, shard: Shard, group: Group) {
-    let result = match &step {
-        MemberStep::AddLearner(node) => {
-            group.add_learner(*node, CHANGE).await.map_err(|error| error.to_string())
+/// A new voter first catches up, and the primary saves its state before a handover.
+pub async fn take(step: MemberStep, shard: Shard) {
+    let group = shard.group();
+    if let MemberStep::HandOver(node) = step {
+        return log_step(&step, group, shard.hand_over(node, HAND_OVER).await);
+    }
+    let change = async {
+        if let MemberStep::ChangeVoters(voters) = &step {
+            let new = voters - &group.status().borrow().voters;
+            for node in new {
+                group.wait_until_caught_up(node, CATCH_UP).await?;
+            }
         }
-        MemberStep::RemoveLearner(node) => {
-            group.remove_learner(*node, CHANGE).await.map_err(|error| error.to_string())
-        }
-        MemberStep::ChangeVoters(voters) => change_voters(&group, voters).await,
-        MemberStep::HandOver(node) => {
-            shard.hand_over(*node, HAND_OVER).await.map_err(|error| error.to_string())
-        }
+        take_step(&step, group).await
     };
-    match result {
-        Ok(()) => tracing::info!(shard = name, ?step, "the shard's membership changed"),
-        Err(why) => {
-            tracing::warn!(shard = name, ?step, why, "a membership change of the shard failed")
-        }
-    }
-}
-
-async fn change_voters(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), String> {
-    let known = group.status().borrow().voters.clone();
-    for node in voters.iter().filter(|node| !known.contains(node)) {
-        let ready = group.wait_until_caught_up(*node, CATCH_UP).await;
-        ready.map_err(|error| format!("{node} is not ready: {error}"))?;
-    }
-    group.change_voters(voters, CHANGE).await.map_err(|error| error.to_string())
+    log_step(&step, group, change.await);
 }

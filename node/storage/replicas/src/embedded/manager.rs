@@ -1,27 +1,23 @@
-//! The `storage` actor: it starts an actor for each replica, and publishes their state.
+//! The engine of the `storage` actor: when its replicas need a pass, and which of them.
 
-use std::collections::BTreeMap;
-use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use rung_api::NodeState;
 use rung_api::soft::CopyState;
-use rung_control_plane::State;
 use rung_control_plane::state::StoreKind;
 use rung_proto::GroupId;
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult, Timer};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use rung_runtime::{ChildSpec, Context, TaskResult, Timer};
+use tokio::time::Instant;
 
+use super::replica::EmbeddedReplica;
 use crate::embedded::changes::{affected_groups, concerns_routes, concerns_stores};
 use crate::embedded::reconcile::placement;
-use crate::embedded::{recover, replica};
+use crate::embedded::recover;
 use crate::local::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::local::tell::Told;
 use crate::supervisor::INTERVAL;
 use crate::supervisor::Observed;
+use crate::supervisor::{self, Actors, Engine, Event, Pass};
 
 /// How long passes continue after the last activity. A primary reports a lost quorum within it.
 pub const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
@@ -31,75 +27,46 @@ pub const POSITION_INTERVAL: Duration = Duration::from_secs(2);
 const MEASURE_AFTER_BYTES: u64 = 1 << 20;
 /// How often every replica is reconciled, for inputs that are not urgent, such as backup progress.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a starting node waits for a current control state.
-const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub fn spec(storage: &Storage) -> ChildSpec {
-    let storage = storage.clone();
-    let create = move |cx: &Context<ManagerMessage>| {
-        let host = &storage.host;
-        cx.watch(host.control.watch_state(), || ManagerMessage::Reconcile);
-        cx.watch(host.membership.watch(), || ManagerMessage::Reconcile);
-        cx.watch(host.soft.watch_others(), || ManagerMessage::SoftStateChanged);
-        cx.watch(host.soft.watch_mine(), || ManagerMessage::SoftStateChanged);
-        cx.watch(storage.replicas.subscribe(), || ManagerMessage::ReconcileAll);
-        cx.watch(storage.external.subscribe(), || ManagerMessage::Reconcile);
-        cx.watch(storage.external.subscribe(), || ManagerMessage::Activity);
-        cx.watch(storage.backups.target(), || ManagerMessage::ReconcileAll);
-        cx.watch(storage.activity.subscribe(), || ManagerMessage::Activity);
-        cx.watch(storage.progress.subscribe(), || ManagerMessage::Progress);
-        cx.watch(storage.archives.subscribe(), || ManagerMessage::Activity);
-        cx.watch(storage.scrubs.subscribe(), || ManagerMessage::Activity);
-        cx.every(RESYNC_INTERVAL, || ManagerMessage::ReconcileAll);
+    let (host, storage) = (&storage.host, storage.clone());
+    supervisor::spec("storage", host, move |cx| {
+        cx.watch(storage.host.soft.watch_mine(), || Event::SoftStateChanged);
+        cx.watch(storage.replicas.subscribe(), || Event::ReconcileAll);
+        cx.watch(storage.external.subscribe(), || Event::Reconcile);
+        cx.watch(storage.external.subscribe(), || Event::Activity);
+        cx.watch(storage.backups.target(), || Event::ReconcileAll);
+        cx.watch(storage.activity.subscribe(), || Event::Activity);
+        cx.watch(storage.progress.subscribe(), || Event::Progress);
+        cx.watch(storage.archives.subscribe(), || Event::Activity);
+        cx.watch(storage.scrubs.subscribe(), || Event::Activity);
+        cx.every(RESYNC_INTERVAL, || Event::ReconcileAll);
         cx.spawn(watch_free_space(storage.clone()));
         Manager {
             storage: storage.clone(),
-            observed: watch::Sender::new(Arc::new(Observed::now(host))),
-            children: BTreeMap::new(),
+
             published: Told::default(),
-            next_pass: cx.timer(|| ManagerMessage::Reconcile),
+            next_pass: cx.timer(|| Event::Reconcile),
             last_pass: Instant::now(),
             last_activity: Instant::now(),
         }
-    };
-    ChildSpec::actor("storage", create)
-}
-
-enum ManagerMessage {
-    Reconcile,
-    /// Also wakes the replicas whose observed inputs have not changed.
-    ReconcileAll,
-    Activity,
-    Progress,
-    SoftStateChanged,
-    /// The actor has finished, because its replica was deleted or is no longer wanted.
-    ReplicaExited(GroupId),
+    })
 }
 
 struct Manager {
     storage: Storage,
-    observed: watch::Sender<Arc<Observed>>,
-    children: BTreeMap<GroupId, ReplicaChild>,
+
     next_pass: Timer,
     last_pass: Instant,
     last_activity: Instant,
     published: Told,
 }
 
-struct ReplicaChild {
-    name: String,
-    actor: Child,
-    wake: watch::Sender<()>,
-}
+impl Engine for Manager {
+    type Key = GroupId;
+    type Replica = EmbeddedReplica;
 
-impl Actor for Manager {
-    type Message = ManagerMessage;
-
-    const CLEANUP_TIMEOUT: Duration = crate::local::lifecycle::STOP_TIMEOUT;
-
-    /// Finds the replicas on disk. A replica of an earlier generation must not be elected by
-    /// others that return with it, so this waits briefly for a current control state.
-    async fn started(&mut self, _: &Context<ManagerMessage>) -> TaskResult {
+    async fn load(&mut self, _: &Context<Event<GroupId>>) -> TaskResult {
         let (storage, host) = (&self.storage, &self.storage.host);
         let mut records = storage.stored_records().await?;
         // After a restart of this actor, a restore may be filling such a directory.
@@ -109,8 +76,7 @@ impl Actor for Manager {
         }
         records.retain(|record| !storage.has_replica(record.group));
         if !records.is_empty() {
-            let is_current = |state: &Arc<State>| host.is_current(state);
-            let _ = timeout(STATE_TIMEOUT, host.control.watch_state().wait_for(is_current)).await;
+            supervisor::await_current_state(host).await;
         }
         let now = Observed::now(host);
         for record in records {
@@ -125,62 +91,58 @@ impl Actor for Manager {
         Ok(())
     }
 
-    async fn handle(
-        &mut self,
-        message: ManagerMessage,
-        cx: &Context<ManagerMessage>,
-    ) -> TaskResult {
-        match message {
-            ManagerMessage::Reconcile | ManagerMessage::ReconcileAll => {}
-            ManagerMessage::ReplicaExited(group) => drop(self.children.remove(&group)),
-            ManagerMessage::SoftStateChanged => {
-                let before = Arc::clone(&self.observed.borrow());
-                if !concerns_stores(&before, &Observed::now(&self.storage.host)) {
-                    return Ok(());
-                }
+    fn observe(&mut self, event: &Event<GroupId>, before: &Observed) -> Option<Pass<GroupId>> {
+        let host = &self.storage.host;
+        let delay = match event {
+            Event::SoftStateChanged if !concerns_stores(before, &Observed::now(host)) => {
+                return None;
             }
-            ManagerMessage::Progress => {
-                let state = self.storage.host.control.state();
+            Event::Progress => {
+                let state = host.control.state();
                 let is_awaited = state.operations.values().any(|it| !it.state.is_finished());
-                let period = if is_awaited { INTERVAL } else { POSITION_INTERVAL };
-                self.next_pass.set_at_most(period.saturating_sub(self.last_pass.elapsed()));
-                return Ok(());
+                if is_awaited { INTERVAL } else { POSITION_INTERVAL }
             }
-            ManagerMessage::Activity => {
+            Event::Activity => {
                 self.last_activity = Instant::now();
-                self.next_pass.set_at_most(INTERVAL.saturating_sub(self.last_pass.elapsed()));
-                return Ok(());
+                INTERVAL
             }
-        }
-        let now = self.publish(matches!(message, ManagerMessage::ReconcileAll));
-        self.schedule_pass(&now);
-        let before = self.observed.send_replace(Arc::clone(&now));
-        if let (ManagerMessage::Reconcile | ManagerMessage::SoftStateChanged, Some(groups)) =
-            (message, affected_groups(&before, &now))
-        {
-            let children = groups.iter().filter_map(|group| self.children.get(group));
-            children.for_each(|child| child.wake.send_replace(()));
-            return Ok(());
-        }
-        self.children.values().for_each(|child| child.wake.send_replace(()));
+            _ => return Some(self.pass(event, before)),
+        };
+        self.next_pass.set_at_most(delay.saturating_sub(self.last_pass.elapsed()));
+        None
+    }
+
+    fn start_missing(
+        &self,
+        actors: &mut Actors<Self>,
+        now: &Observed,
+        cx: &Context<Event<GroupId>>,
+    ) {
         for replica in self.storage.replicas() {
             self.storage.propagate_format(&replica);
         }
-        for record in self.missing_actors(&now) {
-            self.start_replica(record, &now.state, cx);
+        for record in self.missing_actors(actors, now) {
+            let (group, database) = (record.group, record.final_name().replace('/', "."));
+            let mut name = match record.shard {
+                0 => format!("replica:{database}"),
+                shard => format!("replica:{database}.{shard}"),
+            };
+            // Two groups of a shard coexist during a recovery or a restore. An actor would wait for
+            // another of its name to exit, which is certain only for a deleted replica of a dropped group.
+            let may_stay =
+                |it: &GroupId| self.storage.has_replica(*it) || !now.state.dropped.contains_key(it);
+            if actors.named(&name).any(may_stay) {
+                name = format!("{name}@{}", group.0);
+            }
+            let kind =
+                now.state.databases.get(&record.database).map(|it| it.kind).unwrap_or_default();
+            let storage = self.storage.clone();
+            actors.start(
+                (group, name, kind.role()),
+                move |wake, cx| EmbeddedReplica::new(&storage, record.clone(), wake, cx),
+                cx,
+            );
         }
-        Ok(())
-    }
-
-    async fn stopping(&mut self, _: &Context<ManagerMessage>) {
-        let children = std::mem::take(&mut self.children).into_values();
-        let stops = children.map(|child| child.actor.stop(crate::local::lifecycle::STOP_TIMEOUT));
-        let mut stopped = pin!(join_all(stops));
-        // One slow replica must not freeze the routes of the others.
-        while timeout(INTERVAL, &mut stopped).await.is_err() {
-            self.publish(true);
-        }
-        self.publish(true);
     }
 }
 
@@ -200,20 +162,22 @@ impl Manager {
         }
     }
 
-    /// Updates the soft state and the directories. Returns a view that includes the update.
-    fn publish(&mut self, force: bool) -> Arc<Observed> {
+    /// Updates the soft state and the directories.
+    fn pass(&mut self, event: &Event<GroupId>, before: &Observed) -> Pass<GroupId> {
         let host = &self.storage.host;
         self.published.tell(&self.storage, &host.control.state(), &host.view());
         let now = Observed::now(host);
-        if force || concerns_routes(&self.observed.borrow(), &now) {
+        if matches!(event, Event::ReconcileAll) || concerns_routes(before, &now) {
             self.storage.publish_directories(&now.state, &now.view);
         }
-        Arc::new(now)
+        self.schedule_pass(&now);
+        let is_partial = matches!(event, Event::Reconcile | Event::SoftStateChanged);
+        Pass { affected: is_partial.then(|| affected_groups(before, &now)).flatten(), now }
     }
 
     /// The replicas that exist or should, and have no actor.
-    fn missing_actors(&self, now: &Observed) -> Vec<ReplicaRecord> {
-        let lacks_actor = |group: GroupId| !self.children.contains_key(&group);
+    fn missing_actors(&self, actors: &Actors<Self>, now: &Observed) -> Vec<ReplicaRecord> {
+        let lacks_actor = |group: GroupId| !actors.contains(&group);
         let existing = self.storage.replicas().into_iter().map(|replica| replica.record);
         let mut missing: Vec<_> = existing.filter(|record| lacks_actor(record.group)).collect();
         // The role `db` manages the replicas of PostgreSQL.
@@ -235,33 +199,6 @@ impl Manager {
             }
         }
         missing
-    }
-
-    fn start_replica(
-        &mut self,
-        record: ReplicaRecord,
-        state: &State,
-        cx: &Context<ManagerMessage>,
-    ) {
-        let (group, database) = (record.group, record.final_name().replace('/', "."));
-        let mut name = match record.shard {
-            0 => format!("replica:{database}"),
-            shard => format!("replica:{database}.{shard}"),
-        };
-        // Two groups of a shard coexist during a recovery or a restore. An actor would wait for
-        // another of its name to exit, which is certain only for a deleted replica of a dropped group.
-        let may_stay =
-            |it: &GroupId| self.storage.has_replica(*it) || !state.dropped.contains_key(it);
-        if self.children.iter().any(|(it, child)| child.name == name && may_stay(it)) {
-            name = format!("{name}@{}", group.0);
-        }
-        let kind = state.databases.get(&record.database).map(|it| it.kind).unwrap_or_default();
-        let wake = watch::Sender::default();
-        let spec =
-            replica::spec(&name, &self.storage, record, self.observed.subscribe(), wake.clone());
-        let exited = move |_| ManagerMessage::ReplicaExited(group);
-        let actor = cx.monitored_child(spec.role(kind.role()), exited);
-        self.children.insert(group, ReplicaChild { name, actor, wake });
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether this node creates, joins or leaves the group of a shard.
+//! What the placement of an embedded replica depends on.
 
 use rung_api::soft::CopyState;
 use rung_control_plane::State;
@@ -11,14 +11,7 @@ use rung_proto::NodeId;
 use crate::local::replicas::shard_of;
 use crate::local::replicas::{ReplicaRecord, Storage};
 use crate::supervisor::Observed;
-
-/// A change of this node's part in a group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Placement {
-    Found,
-    Join,
-    Leave,
-}
+use crate::supervisor::placement::{Facts, Placement, decide, is_removed};
 
 /// The new record of a staged replica, once the database has switched to its group. The database
 /// may have moved on since, if this node was down.
@@ -40,14 +33,14 @@ pub fn placement(storage: &Storage, record: &ReplicaRecord, now: &Observed) -> O
     let shard = shard_of(record, &now.state).filter(|shard| shard.group == record.group)?;
     // A restore creates the first replica of a staged store.
     let may_found = replaced_by(&record.database).is_none() && storage.host.is_current(&now.state);
-    let change = match (shard.founded, shard.founder == Some(me), exists) {
-        (false, true, false) if may_found => Some(Placement::Found),
-        (false, true, true) if may_found && lacks_log(storage, record) => Some(Placement::Leave),
-        // Another node is to create the group, so this attempt does not count.
-        (false, false, true) => Some(Placement::Leave),
-        (true, _, false) if is_wanted(me, shard, &now.state) => Some(Placement::Join),
-        (true, _, true) if may_leave(&storage.host, shard, now) => Some(Placement::Leave),
-        _ => None,
+    let is_founder = !shard.founded && shard.founder == Some(me);
+    let change = match exists && is_founder && may_found && lacks_log(storage, record) {
+        true => Some(Placement::Leave),
+        false => {
+            let may_join = !exists && is_wanted(me, shard, &now.state);
+            let may_leave = exists && may_leave(&storage.host, shard, now);
+            decide(me, shard, Facts { exists, may_found, may_abandon: true, may_join, may_leave })
+        }
     };
     // No replica comes or goes during a recovery, or before an earlier generation has gone.
     change.filter(|_| shard.recovery.is_none() && !storage.has_other_generation(record))
@@ -63,17 +56,15 @@ fn is_wanted(me: NodeId, shard: &ShardRecord, state: &State) -> bool {
     copies(shard, state).contains(&me) || shard.witness == Some(me)
 }
 
-/// A replica is deleted only when the primary, in a term at least as recent as the replica's,
-/// reports that this node is not a member. Until then the group may count on it, whatever the
-/// control state says. The replica of a bucket also stays until the voters have its blobs, which
-/// keeps a drain from finishing too early.
+/// The replica of a bucket stays until the voters have its blobs, which keeps a drain from
+/// finishing too early.
 fn may_leave(host: &Host, shard: &ShardRecord, now: &Observed) -> bool {
     let mine = host.soft.mine();
-    let Some(replica) = mine.replica(shard.group) else {
+    let (Some(replica), Some((_, primary))) =
+        (mine.replica(shard.group), now.view.primary(shard.group))
+    else {
         return false;
     };
-    let Some((node, primary)) = now.view.primary(shard.group) else { return false };
-    let is_member = primary.voters.contains(&host.id) || primary.learners.contains(&host.id);
     let is_useless = if is_wanted(host.id, shard, &now.state) {
         // Blobs survive the rebuild.
         replica.state == CopyState::Broken
@@ -81,5 +72,5 @@ fn may_leave(host: &Host, shard: &ShardRecord, now: &Observed) -> bool {
         let voters = primary.voters.iter().copied().collect();
         Blobs::of(shard, &now.state, &now.view).allow_leaving(host.id, &voters)
     };
-    is_useless && node != host.id && !is_member && primary.epoch >= replica.epoch
+    is_useless && is_removed(host.id, shard.group, replica.epoch, &now.view)
 }

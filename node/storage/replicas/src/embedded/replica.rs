@@ -1,12 +1,11 @@
-//! The actor of one replica: it opens, closes, recovers and deletes the replica, changes the
+//! The steps of one embedded replica: it opens, closes, recovers and deletes the replica, changes the
 //! members of the group while it is the primary, and supervises its archiver, uploader,
 //! scrubber and compactor.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{FutureExt, OptionFuture};
 use rung_api::ArchiveSetting;
 use rung_control_plane::State;
 use rung_control_plane::queries::databases::copies;
@@ -15,7 +14,7 @@ use rung_control_plane::queries::storage::needs_replica;
 use rung_control_plane::state::{ShardRecord, StoreKind};
 use rung_proto::run::RunKind;
 use rung_proto::{Failure, NodeId};
-use rung_runtime::{Actor, Child, ChildSpec, Context, Task, TaskResult, Timer};
+use rung_runtime::{Child, Context, Task};
 use rung_shard::{CopyState, Shard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -24,14 +23,15 @@ use tracing::Instrument;
 
 use crate::backup::archive;
 use crate::backup::offsite::ReplicaBackup;
-use crate::embedded::reconcile::{Placement, placement, switched};
+use crate::embedded::reconcile::{placement, switched};
 use crate::embedded::{activity, group, recover};
 use crate::local::lifecycle::{RETRY_DELAY, STOP_TIMEOUT};
 use crate::local::replicas::shard_of;
 use crate::local::replicas::{LocalReplica, ReplicaRecord, Storage};
 use crate::sqlite::{compactor, move_fence, scrub};
-use crate::supervisor::INTERVAL;
 use crate::supervisor::Observed;
+use crate::supervisor::placement::Placement;
+use crate::supervisor::replica::{Next, Reconcile, Replica, StepError};
 use crate::supervisor::work::Uninterrupted;
 
 /// How long a removed replica stays open at least, so that all nodes stop routing reads to it.
@@ -39,47 +39,13 @@ const MIN_READ_DRAIN: Duration = Duration::from_millis(300);
 /// How long it waits for its queries and read-only transactions at most.
 const MAX_READ_DRAIN: Duration = Duration::from_secs(60);
 
-pub fn spec(
-    name: &str,
-    storage: &Storage,
-    record: ReplicaRecord,
-    observed: watch::Receiver<Arc<Observed>>,
-    wake: watch::Sender<()>,
-) -> ChildSpec {
-    let storage = storage.clone();
-    let create = move |cx: &Context<ReplicaMessage>| {
-        cx.watch(wake.subscribe(), || ReplicaMessage::Reconcile);
-        cx.notify(ReplicaMessage::Reconcile);
-        cx.child(scrub::spec(&storage, record.group)).keep();
-        ReplicaActor {
-            storage: storage.clone(),
-            record: record.clone(),
-            observed: observed.clone(),
-            wake: wake.clone(),
-            recheck: cx.timer(|| ReplicaMessage::Reconcile),
-            work: Uninterrupted::default(),
-            failure: None,
-            open: None,
-            draining_since: None,
-        }
-    };
-    ChildSpec::actor(name, create).transient().never_give_up()
-}
-
-enum ReplicaMessage {
-    Reconcile,
-}
-
-struct ReplicaActor {
+pub struct EmbeddedReplica {
     storage: Storage,
     record: ReplicaRecord,
-    observed: watch::Receiver<Arc<Observed>>,
     wake: watch::Sender<()>,
-    /// Set while work is in progress or waits for a retry.
-    recheck: Timer,
     work: Uninterrupted,
-    /// Why the last operation failed, and when to retry.
-    failure: Option<(Failure, Instant)>,
+    /// Whether this pass has changed the replica.
+    has_changed: bool,
     open: Option<OpenShard>,
     /// Since when its deletion has been waiting for reads.
     draining_since: Option<Instant>,
@@ -99,37 +65,56 @@ struct OpenShard {
     _activity: Task<()>,
 }
 
-enum Operation {
-    Close,
-    Reopen(ReplicaRecord),
-    Rename(ReplicaRecord),
-    Place(Placement),
-    Recover(Box<LocalReplica>, recover::Task),
-}
+impl Replica for EmbeddedReplica {
+    const STOP_TIMEOUT: Duration = STOP_TIMEOUT;
+    const RETRY_DELAY: Duration = RETRY_DELAY;
 
-impl Actor for ReplicaActor {
-    type Message = ReplicaMessage;
+    async fn recover(&mut self, now: &Observed, _: &Context<Reconcile>) -> Result<bool, StepError> {
+        let (storage, group) = (self.storage.clone(), self.record.group);
+        let Some(replica) = storage.replica(group) else { return Ok(false) };
+        let has_stopped = |it: &Shard| matches!(*it.state().borrow(), CopyState::Stopped(_));
+        if let Some(renamed) = switched(&replica.record, &now.state) {
+            self.run(async move { storage.rename(renamed).await }).await?;
+        } else if let Some(task) = recover::due(&storage, &replica, now) {
+            self.run(async move { storage.carry_out(replica, task).await }).await?;
+        } else if replica.shard.as_ref().is_some_and(has_stopped) {
+            self.run(async move { storage.close_replica(group).map(Ok).await }).await?;
+        } else if replica.open_at.is_some_and(|at| at <= Instant::now()) {
+            self.run(async move { storage.reopen(replica.record).await }).await?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
 
-    const CLEANUP_TIMEOUT: Duration = STOP_TIMEOUT;
+    fn placement(&mut self, now: &Observed) -> Option<Placement> {
+        let change = placement(&self.storage, &self.record, now);
+        if self.drains_reads(change, now) { None } else { change }
+    }
 
-    async fn handle(
+    async fn open(
         &mut self,
-        ReplicaMessage::Reconcile: ReplicaMessage,
-        cx: &Context<ReplicaMessage>,
-    ) -> TaskResult {
-        let mut now = Arc::clone(&self.observed.borrow());
-        let operation = self.next_operation(&now);
-        if !self.drains_reads(operation.as_ref(), &now)
-            && let Some(operation) = operation
-        {
-            self.run(operation).await?;
-            self.recheck.set_at_most(INTERVAL);
-            now = Arc::clone(&self.observed.borrow());
+        founds: bool,
+        _: &Observed,
+        _: &Context<Reconcile>,
+    ) -> Result<(), StepError> {
+        let (storage, record) = (self.storage.clone(), self.record.clone());
+        match founds {
+            true => self.run(async move { storage.found(record).await }).await,
+            false => self.run(async move { storage.join(record).map(Ok).await }).await,
         }
+    }
+
+    async fn delete(&mut self, _: &Observed) -> Result<(), StepError> {
+        let (storage, group) = (self.storage.clone(), self.record.group);
+        self.run(async move { storage.leave(group).await }).await?;
+        tracing::info!(role = "db", database = self.record.database, "deleted a replica");
+        Ok(())
+    }
+
+    fn follow(&mut self, now: &Observed, cx: &Context<Reconcile>) -> Next {
         let replica = self.storage.replica(self.record.group);
-        if replica.is_none() && !self.awaits_retry() {
-            cx.finish();
-        }
+        let (exists, has_changed) = (replica.is_some(), std::mem::take(&mut self.has_changed));
         if let Some(replica) = &replica {
             if let Some(open) = &mut self.open
                 && self.record.database != replica.record.database
@@ -138,7 +123,7 @@ impl Actor for ReplicaActor {
                 (open.backup, open.fence_check) = (ReplicaBackup::default(), None);
             }
             self.record.database.clone_from(&replica.record.database);
-            self.handle_damage(replica, &now);
+            self.handle_damage(replica, now);
         }
         let shard = replica.and_then(|replica| replica.shard);
         if self.open.as_ref().map(|open| &open.shard) != shard.as_ref() {
@@ -154,17 +139,19 @@ impl Actor for ReplicaActor {
             open.shard.group().limit_copy_rate(rate);
             let late = wanted.map(|it| late_followers(it, self.storage.host.id, &now.state));
             open.shard.group().allow_late_followers(late.unwrap_or_default());
-            open.maintain_sql(&self.storage, &self.record, &now, cx);
-            open.change_members(&self.storage, &self.record, &now, cx);
-            open.follow_archive_setting(&self.storage, &self.record, &now, cx);
+            open.maintain_sql(&self.storage, &self.record, now, cx);
+            open.change_members(&self.storage, &self.record, now, cx);
+            open.follow_archive_setting(&self.storage, &self.record, now, cx);
         }
-        if self.awaits_retry() || self.open.as_ref().is_none_or(|open| open.step.is_some()) {
-            self.recheck.set_at_most(INTERVAL);
+        let is_busy = has_changed || self.draining_since.is_some();
+        match &self.open {
+            _ if !exists => Next::Never,
+            Some(open) if open.step.is_none() && !is_busy => Next::OnChange,
+            _ => Next::Soon,
         }
-        Ok(())
     }
 
-    async fn stopping(&mut self, _: &Context<ReplicaMessage>) {
+    async fn close(&mut self) {
         let archiver = self.open.take().map(|mut open| open.stop_archiver());
         let close = async {
             self.work.finish().await;
@@ -174,10 +161,29 @@ impl Actor for ReplicaActor {
     }
 }
 
-impl ReplicaActor {
+impl EmbeddedReplica {
+    pub fn new(
+        storage: &Storage,
+        record: ReplicaRecord,
+        wake: &watch::Sender<()>,
+        cx: &Context<Reconcile>,
+    ) -> Self {
+        cx.child(scrub::spec(storage, record.group)).keep();
+        let (storage, wake, work) = (storage.clone(), wake.clone(), Uninterrupted::default());
+        Self { storage, record, wake, work, has_changed: false, open: None, draining_since: None }
+    }
+
+    async fn run(
+        &mut self,
+        step: impl Future<Output = Result<(), Failure>> + Send + 'static,
+    ) -> Result<(), StepError> {
+        self.has_changed = true;
+        Ok(self.work.run(Box::pin(step).in_current_span()).await??)
+    }
+
     /// Whether the deletion of a database replica that has moved away must wait for its readers.
-    fn drains_reads(&mut self, operation: Option<&Operation>, now: &Observed) -> bool {
-        let has_moved = matches!(operation, Some(Operation::Place(Placement::Leave)))
+    fn drains_reads(&mut self, change: Option<Placement>, now: &Observed) -> bool {
+        let has_moved = change == Some(Placement::Leave)
             && now.state.database(&self.record.database).is_some()
             && shard_of(&self.record, &now.state)
                 .is_some_and(|it| it.founded && it.group == self.record.group);
@@ -186,7 +192,7 @@ impl ReplicaActor {
             return false;
         };
         let timeout = if open.shard.status().reading > 0 { MAX_READ_DRAIN } else { MIN_READ_DRAIN };
-        self.recheck.set(MIN_READ_DRAIN);
+
         self.draining_since.get_or_insert_with(Instant::now).elapsed() < timeout
     }
 
@@ -207,66 +213,6 @@ impl ReplicaActor {
             host.report_damage(&self.record.database, what, is_expendable);
         }
     }
-
-    fn awaits_retry(&self) -> bool {
-        self.failure.as_ref().is_some_and(|(_, retry_at)| Instant::now() < *retry_at)
-    }
-
-    fn next_operation(&self, now: &Observed) -> Option<Operation> {
-        if self.awaits_retry() {
-            return None;
-        }
-        if let Some(replica) = self.storage.replica(self.record.group) {
-            if let Some(renamed) = switched(&replica.record, &now.state) {
-                return Some(Operation::Rename(renamed));
-            }
-            if let Some(task) = recover::due(&self.storage, &replica, now) {
-                return Some(Operation::Recover(Box::new(replica), task));
-            }
-            let has_stopped = |it: &Shard| matches!(*it.state().borrow(), CopyState::Stopped(_));
-            if replica.shard.as_ref().is_some_and(has_stopped) {
-                return Some(Operation::Close);
-            }
-            if replica.open_at.is_some_and(|at| at <= Instant::now()) {
-                return Some(Operation::Reopen(replica.record));
-            }
-        }
-        placement(&self.storage, &self.record, now).map(Operation::Place)
-    }
-
-    async fn run(&mut self, operation: Operation) -> TaskResult {
-        let (storage, record) = (self.storage.clone(), self.record.clone());
-        let (database, group) = (&self.record.database, self.record.group);
-        let operation = Box::pin(operation.run(storage, record));
-        let span = tracing::info_span!("replica", database, %group);
-        let failure = self.work.run(operation.instrument(span)).await?.err();
-        if let Some(failure) = &failure
-            && self.failure.as_ref().is_none_or(|(former, _)| former != failure)
-        {
-            tracing::error!(role = "db", database, %group, %failure, "a replica operation failed");
-        }
-        self.failure = failure.map(|failure| (failure, Instant::now() + RETRY_DELAY));
-        Ok(())
-    }
-}
-
-impl Operation {
-    async fn run(self, storage: Storage, record: ReplicaRecord) -> Result<(), Failure> {
-        let group = record.group;
-        match self {
-            Self::Close => storage.close_replica(group).await,
-            Self::Reopen(stored) => storage.reopen(stored).await?,
-            Self::Rename(renamed) => storage.rename(renamed).await?,
-            Self::Place(Placement::Found) => storage.found(record).await?,
-            Self::Place(Placement::Join) => storage.join(record).await,
-            Self::Place(Placement::Leave) => {
-                storage.leave(group).await?;
-                tracing::info!(role = "db", database = record.database, "deleted a replica");
-            }
-            Self::Recover(replica, task) => storage.carry_out(*replica, task).await?,
-        }
-        Ok(())
-    }
 }
 
 /// The replicas that may receive entries late. A loss of the data center must cost the others no
@@ -283,7 +229,7 @@ impl OpenShard {
         storage: &Storage,
         shard: Shard,
         wake: &watch::Sender<()>,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) -> Self {
         let activity = activity::report(storage.clone(), shard.group().status(), wake.clone());
         let (mut state, replicas) = (shard.state(), storage.replicas.clone());
@@ -313,7 +259,7 @@ impl OpenShard {
         storage: &Storage,
         record: &ReplicaRecord,
         now: &Observed,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) {
         self.shard.set_migrating(now.state.active_runs().any(|run| {
             run.kind == RunKind::Release && run.start.is_some() && run.app == record.database
@@ -349,7 +295,7 @@ impl OpenShard {
         storage: &Storage,
         record: &ReplicaRecord,
         now: &Observed,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) {
         let Some(wanted) = shard_of(record, &now.state) else { return };
         let is_current = wanted.founded && wanted.group == record.group;
@@ -361,8 +307,7 @@ impl OpenShard {
         }
         let raft = self.shard.group();
         if let Some(step) = group::next_step(storage.host.id, wanted, raft, &now.state, &now.view) {
-            let name = format!("{}/{}", record.database, record.shard);
-            self.step = Some(cx.spawn(group::take(step, name, self.shard.clone(), raft.clone())));
+            self.step = Some(cx.spawn(group::take(step, self.shard.clone())));
         }
     }
 
@@ -373,7 +318,7 @@ impl OpenShard {
         storage: &Storage,
         record: &ReplicaRecord,
         now: &Observed,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) {
         let setting = now.state.databases.get(&record.database).and_then(|it| it.archive.as_ref());
         let archived = now.view.archive(record.group).map_or(0, |(_, archive)| archive.log_index);

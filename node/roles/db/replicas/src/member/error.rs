@@ -5,6 +5,7 @@ use std::io;
 use rung_consensus::OpenError;
 use rung_postgres::{Problem, RequestError};
 use rung_storage::Panicked;
+use rung_storage::supervisor::replica::StepError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
@@ -28,6 +29,15 @@ pub enum ReplicaError {
     /// Crashes the actor.
     #[error(transparent)]
     Panicked(#[from] Panicked),
+}
+
+impl From<ReplicaError> for StepError {
+    fn from(error: ReplicaError) -> Self {
+        match error {
+            ReplicaError::Panicked(_) => Self::Crash(error.into()),
+            _ => Self::Retry(error.into()),
+        }
+    }
 }
 
 /// Runs file operations on a blocking thread.

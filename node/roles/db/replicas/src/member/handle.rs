@@ -1,6 +1,6 @@
 //! The handle to this node's replicas, and the names of their actors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub struct Replicas {
     pub(crate) claims: super::claims::Claims,
     pub(crate) host: Arc<Host>,
     pub(crate) imports: ImportReports,
+    /// The groups that had a directory at the last scan.
+    pub(crate) on_disk: watch::Sender<BTreeSet<GroupId>>,
     pub(crate) scratch: super::scratch::ScratchSpace,
     pub(crate) storage: Storage,
     /// By [`replica_name`]. Each entry is written by that actor. The map is also marked as

@@ -1,166 +1,103 @@
-//! The `postgres` actor: it starts an actor for each database that has or needs a replica on this
-//! node, and publishes their state.
+//! The engine of the `postgres` actor: which databases have or need a replica on this node.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use rung_api::soft::CitusVersion;
-use rung_control_plane::{State, View};
 use rung_postgres::{citus, installed};
-use rung_proto::GroupId;
-use rung_runtime::{Actor, Child, ChildSpec, Context, TaskResult};
-use tokio::sync::watch;
-use tokio::task::{JoinError, spawn_blocking};
-use tokio::time::timeout;
+use rung_proto::{GroupId, Role};
+use rung_runtime::{ChildSpec, Context, TaskResult};
+use rung_storage::supervisor::{self, Actors, Engine, Event, Observed, Pass};
+use tokio::task::spawn_blocking;
 
-use crate::member::handle::{DIRECTORY, Replicas, actor_name, replica_name, shards};
-use crate::member::placement::{self, Action};
-use crate::member::{replica, status};
+use super::handle::{DIRECTORY, Replicas, actor_name, replica_name, shards};
+use super::replica::{PostgresReplica, placement};
+use super::status;
 
 /// How soon a newly installed version of PostgreSQL is noticed.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
-const PUBLISH_WHILE_STOPPING: Duration = Duration::from_millis(100);
-/// How long a starting node waits for a current control state.
-const STATE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The inputs of one reconcile pass. They are computed once and shared by all replicas.
-pub struct Observed {
-    pub state: Arc<State>,
-    pub view: View,
-    /// The groups that had a directory at the last scan.
-    pub on_disk: BTreeSet<GroupId>,
-}
 
 pub fn spec(replicas: &Replicas) -> ChildSpec {
-    let replicas = replicas.clone();
-    ChildSpec::actor("postgres", move |cx| {
-        let host = &replicas.host;
-        cx.watch(host.control.watch_state(), || ManagerMessage::Reconcile);
-        cx.watch(host.membership.watch(), || ManagerMessage::Reconcile);
-        cx.watch(host.soft.watch_others(), || ManagerMessage::Reconcile);
-        cx.watch(replicas.snapshots.subscribe(), || ManagerMessage::Reconcile);
-        let (state, view, on_disk) = (host.control.state(), host.view(), BTreeSet::new());
-        Manager {
-            replicas: replicas.clone(),
-            observed: watch::Sender::new(Arc::new(Observed { state, view, on_disk })),
-            on_disk: BTreeSet::new(),
-            children: BTreeMap::new(),
-        }
+    let (host, replicas) = (&replicas.host, replicas.clone());
+    supervisor::spec("postgres", host, move |cx| {
+        cx.watch(replicas.snapshots.subscribe(), || Event::Reconcile);
+        cx.watch(replicas.on_disk.subscribe(), || Event::Reconcile);
+        cx.watch(replicas.storage.backups.target(), || Event::Reconcile);
+        Manager(replicas.clone())
     })
 }
 
-enum ManagerMessage {
-    Reconcile,
-    Scanned(Result<Scan, JoinError>),
-}
+struct Manager(Replicas);
 
-/// What this machine has.
-struct Scan {
-    majors: Vec<u32>,
-    citus: Vec<CitusVersion>,
-    on_disk: BTreeSet<GroupId>,
-}
+impl Engine for Manager {
+    /// See [`replica_name`].
+    type Key = String;
+    type Replica = PostgresReplica;
 
-struct Manager {
-    replicas: Replicas,
-    observed: watch::Sender<Arc<Observed>>,
-    on_disk: BTreeSet<GroupId>,
-    /// By [`replica_name`].
-    children: BTreeMap<String, Child>,
-}
-
-impl Actor for Manager {
-    type Message = ManagerMessage;
-
-    const CLEANUP_TIMEOUT: Duration = replica::STOP_TIMEOUT;
-
-    /// A replica of an earlier generation must not be elected by others that return with it, so
-    /// this waits briefly for a current control state.
-    async fn started(&mut self, cx: &Context<ManagerMessage>) -> TaskResult {
-        let host = &self.replicas.host;
-        let mut state = host.control.watch_state();
-        let _ = timeout(STATE_TIMEOUT, state.wait_for(|state| host.is_current(state))).await;
-        let scan = scan(self.replicas.clone()).await;
-        self.handle(ManagerMessage::Scanned(scan), cx).await
-    }
-
-    async fn handle(
-        &mut self,
-        message: ManagerMessage,
-        cx: &Context<ManagerMessage>,
-    ) -> TaskResult {
-        let host = &self.replicas.host;
-        if let ManagerMessage::Scanned(scanned) = message {
-            let Scan { majors, citus, on_disk } = scanned?;
-            host.soft.update(|mine| (mine.postgres, mine.citus) = (majors, citus));
-            self.on_disk = on_disk;
-            let replicas = self.replicas.clone();
-            cx.pipe(async move {
+    async fn load(&mut self, cx: &Context<Event<String>>) -> TaskResult {
+        supervisor::await_current_state(&self.0.host).await;
+        let replicas = self.0.clone();
+        let scan = move || {
+            let replicas = replicas.clone();
+            spawn_blocking(move || scan(&replicas))
+        };
+        scan().await?;
+        cx.spawn(async move {
+            loop {
                 rung_sched::tick(SCAN_INTERVAL).await;
-                ManagerMessage::Scanned(scan(replicas).await)
-            });
-        }
-        let state = host.control.state();
-        let view = status::publish(&self.replicas, &state);
-        let now = Arc::new(Observed { state, view, on_disk: self.on_disk.clone() });
-        self.observed.send_replace(Arc::clone(&now));
-        let needed = self.needed_actors(&now);
-        self.children.retain(|database, _| needed.contains(database));
-        for database in needed {
-            self.children.entry(database).or_insert_with_key(|database| {
-                cx.child(replica::spec(&self.replicas, database, self.observed.subscribe()))
-            });
-        }
+                // The panic hook has logged any panic.
+                let _ = scan().await;
+            }
+        });
         Ok(())
     }
 
-    async fn stopping(&mut self, _: &Context<ManagerMessage>) {
-        let children = std::mem::take(&mut self.children).into_values();
-        let mut stopped = pin!(join_all(children.map(|child| child.stop(replica::STOP_TIMEOUT))));
-        let mut is_done = false;
-        // One slow replica must not freeze the routes of the others.
-        while !is_done {
-            is_done = timeout(PUBLISH_WHILE_STOPPING, &mut stopped).await.is_ok();
-            status::publish(&self.replicas, &self.replicas.host.control.state());
-        }
+    fn observe(&mut self, _: &Event<String>, _: &Observed) -> Option<Pass<String>> {
+        Some(Pass { now: status::publish(&self.0), affected: None })
     }
-}
 
-impl Manager {
-    /// The databases of which this node has something, or is to open a replica.
-    fn needed_actors(&self, now: &Observed) -> BTreeSet<String> {
-        let host = &self.replicas.host;
-        let exists = |group| now.on_disk.contains(&group) || host.consensus.has_replica(group);
-        let mut needed: BTreeSet<_> = self.replicas.snapshots.borrow().keys().cloned().collect();
-        for (database, number, shard) in shards(&now.state) {
-            let retired = shard.retired.iter().map(|retired| retired.group);
-            let next = shard.recovery.as_ref().map(|recovery| recovery.group);
-            if retired.chain(next).chain([shard.group]).any(exists)
-                || placement::action(host, shard, None, now) != Action::Nothing
-            {
-                needed.insert(replica_name(actor_name(&database.name), number));
+    fn start_missing(
+        &self,
+        actors: &mut Actors<Self>,
+        now: &Observed,
+        cx: &Context<Event<String>>,
+    ) {
+        for name in needed_actors(&self.0, now) {
+            if !actors.contains(&name) {
+                let (replicas, id) =
+                    (self.0.clone(), (name.clone(), format!("replica:{name}"), Role::Db));
+                actors.start(id, move |_, _| PostgresReplica::new(&replicas, &name), cx);
             }
         }
-        let dropped = now.state.dropped.iter().filter(|(group, _)| now.on_disk.contains(group));
-        needed.extend(dropped.map(|(_, database)| actor_name(database).to_owned()));
-        needed
     }
 }
 
-async fn scan(replicas: Replicas) -> Result<Scan, JoinError> {
-    spawn_blocking(move || {
-        replicas.scratch.remove_leftovers();
-        let entries = std::fs::read_dir(replicas.host.data.join(DIRECTORY));
-        let names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
-        let majors: Vec<u32> = installed().iter().map(|version| version.major).collect();
-        Scan {
-            citus: majors.iter().copied().filter_map(citus::installed).collect(),
-            majors,
-            on_disk: names.filter_map(|name| name.to_str()?.parse().ok().map(GroupId)).collect(),
+/// The databases of which this node has something, or is to open a replica.
+pub fn needed_actors(replicas: &Replicas, now: &Observed) -> BTreeSet<String> {
+    let (host, on_disk) = (&replicas.host, replicas.on_disk.borrow().clone());
+    let exists = |group| on_disk.contains(&group) || host.consensus.has_replica(group);
+    let mut needed: BTreeSet<_> = replicas.snapshots.borrow().keys().cloned().collect();
+    for (database, number, shard) in shards(&now.state) {
+        let retired = shard.retired.iter().map(|retired| retired.group);
+        let next = shard.recovery.as_ref().map(|recovery| recovery.group);
+        if retired.chain(next).chain([shard.group]).any(exists)
+            || placement(host, shard, None, now).is_some()
+        {
+            needed.insert(replica_name(actor_name(&database.name), number));
         }
-    })
-    .await
+    }
+    let dropped = now.state.dropped.iter().filter(|(group, _)| on_disk.contains(group));
+    needed.extend(dropped.map(|(_, database)| actor_name(database).to_owned()));
+    needed
+}
+
+/// Publishes what this machine has. Blocks.
+fn scan(replicas: &Replicas) {
+    replicas.scratch.remove_leftovers();
+    let entries = std::fs::read_dir(replicas.host.data.join(DIRECTORY));
+    let names = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let on_disk = names.filter_map(|name| name.to_str()?.parse().ok().map(GroupId)).collect();
+    let majors: Vec<u32> = installed().iter().map(|version| version.major).collect();
+    let citus = majors.iter().copied().filter_map(citus::installed).collect();
+    replicas.host.soft.update(|mine| (mine.postgres, mine.citus) = (majors, citus));
+    replicas.on_disk.send_replace(on_disk);
 }

@@ -14,21 +14,21 @@ use rung_proto::{Digest, GroupId, encoding};
 use rung_runtime::Context;
 
 use crate::member::error::{ReplicaError, blocking};
-use crate::member::manager::Observed;
-use crate::member::replica::{ReplicaActor, ReplicaMessage};
+use crate::member::replica::PostgresReplica;
 use crate::member::{Begin, Member};
+use rung_storage::supervisor::replica::Reconcile;
 
 /// Bytes of a Raft log that are read at once.
 const READ_BYTES: usize = 1 << 20;
 
-impl ReplicaActor {
+impl PostgresReplica {
     /// Does this node's part of a recovery. It can be repeated after a crash at any point.
-    pub async fn recover(
+    pub async fn join_recovery(
         &mut self,
         database: &DatabaseRecord,
         shard: &ShardRecord,
         recovery: &RecoveryRecord,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) -> Result<(), ReplicaError> {
         if recovery.chosen.is_some_and(|(node, _)| node == self.replicas.host.id) {
             return self.found_generation(database, shard, recovery, cx).await;
@@ -40,7 +40,7 @@ impl ReplicaActor {
         let accepted = match (accepted, member) {
             (None, Some(member)) => Some(self.accept(member, recovery.generation).await?),
             (None, None) if self.replicas.host.consensus.has_replica(shard.group) => {
-                return self.open(database, shard.group, None, cx).await;
+                return self.start(database, shard.group, None, cx).await;
             }
             (accepted, _) => accepted,
         };
@@ -84,12 +84,12 @@ impl ReplicaActor {
         database: &DatabaseRecord,
         shard: &ShardRecord,
         recovery: &RecoveryRecord,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) -> Result<(), ReplicaError> {
         if self.member(recovery.group).is_some() {
             return Ok(());
         }
-        self.close().await?;
+        self.stop().await?;
         let (old, new) = (self.replicas.home(shard.group), self.replicas.home(recovery.group));
         let moved = blocking(move || {
             if !new.path().exists() {
@@ -102,22 +102,17 @@ impl ReplicaActor {
         if consensus.has_replica(old) {
             self.work.run(async move { consensus.remove(old).await }).await??;
         }
-        self.open(database, recovery.group, Some(Begin::Resume(accepted.ledger)), cx).await?;
+        self.start(database, recovery.group, Some(Begin::Resume(accepted.ledger)), cx).await?;
         self.replicas.publish(&self.name, |snapshot| snapshot.accepted.take().is_some());
         Ok(())
     }
 
     /// Deletes the replicas of generations that have ended. A replica that was not sealed may have
     /// commits that the new generation lacks, so its files are set aside.
-    pub async fn retire_generations(
-        &mut self,
-        shard: &ShardRecord,
-        now: &Observed,
-    ) -> Result<(), ReplicaError> {
+    pub async fn retire_generations(&mut self, shard: &ShardRecord) -> Result<(), ReplicaError> {
         for retired in shard.retired.iter().filter(|retired| retired.group != shard.group) {
             let (group, generation) = (retired.group, retired.generation);
-            if !self.may_have_files(group, now) && !self.replicas.host.consensus.has_replica(group)
-            {
+            if !self.may_have_files(group) && !self.replicas.host.consensus.has_replica(group) {
                 continue;
             }
             let (home, database) = (self.replicas.home(group), self.name.replace('/', "-"));
@@ -133,7 +128,7 @@ impl ReplicaActor {
                 Ok(())
             });
             self.work.run(set_aside).await??;
-            self.delete(group).await?;
+            self.delete_group(group).await?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The actor of this node's replica of one database. It opens, closes and deletes the replica, and
+//! The steps of this node's replica of one database. It opens, closes and deletes the replica, and
 //! has at most one generation of it open.
 
 use std::sync::Arc;
@@ -7,56 +7,27 @@ use std::time::Duration;
 use rung_consensus::GroupRole;
 use rung_control_plane::queries::databases::postgres as plan;
 use rung_control_plane::state::{DatabaseRecord, ShardRecord};
+use rung_host::Host;
 use rung_postgres::NewDatabase;
 use rung_proto::GroupId;
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult};
+use rung_runtime::Context;
 use rung_storage::Uninterrupted;
-use tokio::sync::watch;
+use rung_storage::supervisor::placement::{Facts, Placement, decide, is_removed};
+use rung_storage::supervisor::replica::{Next, Reconcile, Replica, StepError};
 
+use super::manager::needed_actors;
 use crate::member::claims::Claim;
 use crate::member::error::{ReplicaError, blocking};
 use crate::member::handle::{Replicas, actor_name, replica_name, shards};
-use crate::member::manager::Observed;
-use crate::member::placement::{Action, action};
 use crate::member::thread::Thread;
 use crate::member::{Begin, Member, OpenReplica, open_group};
 use crate::member::{settings, status};
+use rung_storage::supervisor::Observed;
 
-/// Longer than a server takes to escalate from a fast shutdown to SIGKILL.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-
-pub fn spec(
-    replicas: &Replicas,
-    database: &str,
-    observed: watch::Receiver<Arc<Observed>>,
-) -> ChildSpec {
-    let (replicas, name) = (replicas.clone(), database.to_owned());
-    let create = move |cx: &Context<ReplicaMessage>| {
-        cx.watch(observed.clone(), || ReplicaMessage::Reconcile);
-        cx.watch(replicas.storage.backups.target(), || ReplicaMessage::Reconcile);
-        cx.notify(ReplicaMessage::Reconcile);
-        ReplicaActor {
-            replicas: replicas.clone(),
-            name: name.clone(),
-            observed: observed.clone(),
-            work: Uninterrupted::default(),
-            group: None,
-            claim: None,
-            open: None,
-            last_error: None,
-        }
-    };
-    ChildSpec::actor(format!("replica:{database}"), create).never_give_up()
-}
-
-pub enum ReplicaMessage {
-    Reconcile,
-}
-
-pub struct ReplicaActor {
+pub struct PostgresReplica {
     pub replicas: Replicas,
     pub name: String,
-    observed: watch::Receiver<Arc<Observed>>,
+
     /// Runs everything that opens, closes, moves or deletes.
     pub work: Uninterrupted,
     /// The group that this actor last began to open.
@@ -64,52 +35,96 @@ pub struct ReplicaActor {
     /// Held for as long as `group` is set.
     claim: Option<Claim>,
     open: Option<OpenReplica>,
-    /// Suppresses repetitions in the log.
-    last_error: Option<String>,
 }
 
-impl Actor for ReplicaActor {
-    type Message = ReplicaMessage;
+impl Replica for PostgresReplica {
+    /// Longer than a server takes to escalate from a fast shutdown to SIGKILL.
+    const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+    const RETRY_DELAY: Duration = Duration::ZERO;
 
-    const CLEANUP_TIMEOUT: Duration = STOP_TIMEOUT;
-
-    async fn handle(
-        &mut self,
-        ReplicaMessage::Reconcile: ReplicaMessage,
-        cx: &Context<ReplicaMessage>,
-    ) -> TaskResult {
-        // PostgreSQL would keep running and keep its place as the primary, but never serve again.
-        let role = self.open.as_ref().map(|it| it.member.group.status().borrow().role.clone());
-        if let Some(GroupRole::Stopped(reason)) = role {
-            if let Some(group) = self
-                .open
-                .as_ref()
-                .map(|it| it.member.group.clone())
-                .filter(|it| it.divergence().is_some())
-            {
-                // Both histories may use the same timelines, so the data cannot be rewound.
-                self.close().await?;
-                let (home, term) = (self.replicas.home(group.id()), group.status().borrow().term);
-                blocking(move || Ok(home.has_data().then(|| home.set_aside(term)).transpose()?))
-                    .await?;
-                self.delete(group.id()).await?;
+    async fn prune(&mut self, now: &Observed) -> Result<(), StepError> {
+        self.fail_if_stopped().await?;
+        let shard = self.shard(now).map(|(_, shard)| shard);
+        let recovery = shard.and_then(|shard| shard.recovery.as_ref());
+        let live = [shard.map(|shard| shard.group), recovery.map(|it| it.group)];
+        if self.group.is_some() && !live.contains(&self.group) {
+            self.stop().await?;
+            // After a rename, another actor takes the group over.
+            let is_renamed = shards(&now.state).any(|(.., shard)| Some(shard.group) == self.group);
+            if is_renamed {
+                (self.group, self.claim) = (None, None);
             }
-            return Err(ReplicaError::GroupStopped(reason).into());
         }
-        let now = Arc::clone(&self.observed.borrow());
-        let error = match self.reconcile(&now, cx).await {
-            Err(ReplicaError::Panicked(panic)) => return Err(panic.into()),
-            result => result.err().map(|error| error.to_string()),
-        };
-        if error.is_some() && error != self.last_error {
-            tracing::warn!(role = "db", database = self.name, error, "a replica operation failed");
+        if recovery.is_none() {
+            self.replicas.publish(&self.name, |snapshot| snapshot.accepted.take().is_some());
         }
-        self.last_error = error;
-        self.replicas.publish(&self.name, |snapshot| snapshot.restarting.take().is_some());
-        Ok(())
+        let deleted = self.delete_dropped(now).await;
+        if let Some(shard) = shard {
+            self.retire_generations(shard).await?;
+        }
+        Ok(deleted?)
     }
 
-    async fn stopping(&mut self, _: &Context<ReplicaMessage>) {
+    async fn recover(
+        &mut self,
+        now: &Observed,
+        cx: &Context<Reconcile>,
+    ) -> Result<bool, StepError> {
+        let Some((database, shard)) = self.shard(now) else { return Ok(false) };
+        let Some(recovery) = &shard.recovery else { return Ok(false) };
+        self.join_recovery(database, shard, recovery, cx).await?;
+        Ok(true)
+    }
+
+    fn placement(&mut self, now: &Observed) -> Option<Placement> {
+        let (_, shard) = self.shard(now)?;
+        placement(&self.replicas.host, shard, self.member(shard.group), now)
+    }
+
+    async fn open(
+        &mut self,
+        founds: bool,
+        now: &Observed,
+        cx: &Context<Reconcile>,
+    ) -> Result<(), StepError> {
+        let Some((database, shard)) = self.shard(now) else { return Ok(()) };
+        let me = self.replicas.host.id;
+        let begin = if founds && database.staging.is_some() {
+            let home = self.replicas.home(shard.group);
+            let Some(ledger) = blocking(move || Ok(home.restored_ledger(me)?)).await? else {
+                return Ok(());
+            };
+            Begin::Resume(ledger)
+        } else {
+            let best = || plan::best_major(me, &now.state, &now.view).map(|(_, it)| it);
+            let major = database.postgres.major.or_else(best);
+            Begin::Create(NewDatabase { major, locale: database.postgres.locale })
+        };
+        Ok(self.start(database, shard.group, founds.then_some(begin), cx).await?)
+    }
+
+    async fn delete(&mut self, now: &Observed) -> Result<(), StepError> {
+        let Some((_, shard)) = self.shard(now) else { return Ok(()) };
+        Ok(self.delete_group(shard.group).await?)
+    }
+
+    fn follow(&mut self, now: &Observed, cx: &Context<Reconcile>) -> Next {
+        self.replicas.publish(&self.name, |snapshot| snapshot.restarting.take().is_some());
+        match (self.shard(now), &mut self.open) {
+            (Some((database, shard)), Some(open))
+                if shard.recovery.is_none() && shard.group == open.member.group.id() =>
+            {
+                open.follow(database, shard, now, cx);
+            }
+            (_, None) if !needed_actors(&self.replicas, now).contains(&self.name) => {
+                return Next::Never;
+            }
+            _ => {}
+        }
+        Next::OnChange
+    }
+
+    async fn close(&mut self) {
         // A panic has been logged, and the group is closed below.
         let _ = self.close_as_restarting().await;
         // A crash may have come between opening the group and starting its children.
@@ -119,74 +134,66 @@ impl Actor for ReplicaActor {
     }
 }
 
-impl ReplicaActor {
-    #[tracing::instrument(skip_all, fields(database = self.name))]
-    async fn reconcile(
-        &mut self,
-        now: &Observed,
-        cx: &Context<ReplicaMessage>,
-    ) -> Result<(), ReplicaError> {
-        let current = shards(&now.state)
-            .find(|(database, number, _)| {
-                replica_name(actor_name(&database.name), *number) == self.name
-            })
-            .map(|(database, _, shard)| (database, shard));
-        let recovery = current.and_then(|(_, shard)| shard.recovery.as_ref());
-        let live = [current.map(|(_, shard)| shard.group), recovery.map(|it| it.group)];
-        if self.group.is_some() && !live.contains(&self.group) {
-            self.close().await?;
-            // After a rename, another actor takes the group over.
-            let is_renamed = shards(&now.state).any(|(.., shard)| Some(shard.group) == self.group);
-            if is_renamed {
-                (self.group, self.claim) = (None, None);
-            }
-        }
-        let deleted = self.delete_dropped(now).await;
-        if recovery.is_none() {
-            self.replicas.publish(&self.name, |snapshot| snapshot.accepted.take().is_some());
-        }
-        let Some((database, shard)) = current else { return deleted };
-        match recovery {
-            Some(recovery) => self.recover(database, shard, recovery, cx).await?,
-            None => self.follow_placement(database, shard, now, cx).await?,
-        }
-        self.retire_generations(shard, now).await.and(deleted)
+/// `member` is the replica, if it is open.
+pub fn placement(
+    host: &Host,
+    shard: &ShardRecord,
+    member: Option<&Member>,
+    now: &Observed,
+) -> Option<Placement> {
+    // Once there is a Raft log, the log decides what the replica is.
+    if member.is_none() && host.consensus.has_replica(shard.group) {
+        let founds = shard.founder == Some(host.id) && !shard.founded;
+        return Some(if founds { Placement::Found } else { Placement::Join });
+    }
+    let is_current = host.is_current(&now.state);
+    let is_wanted = plan::copies(shard, &now.state, &now.view).contains(&host.id);
+    let is_removed = |it: &Member| is_removed(host.id, shard.group, it.term_number(), &now.view);
+    let facts = Facts {
+        exists: member.is_some(),
+        may_found: is_current,
+        may_abandon: is_current,
+        may_join: is_wanted && is_current,
+        may_leave: !is_wanted && member.is_some_and(is_removed),
+    };
+    decide(host.id, shard, facts)
+}
+
+impl PostgresReplica {
+    pub fn new(replicas: &Replicas, name: &str) -> Self {
+        let (replicas, name, work) = (replicas.clone(), name.to_owned(), Uninterrupted::default());
+        Self { replicas, name, work, group: None, claim: None, open: None }
     }
 
-    async fn follow_placement(
-        &mut self,
-        database: &DatabaseRecord,
-        shard: &ShardRecord,
-        now: &Observed,
-        cx: &Context<ReplicaMessage>,
-    ) -> Result<(), ReplicaError> {
-        let host = &self.replicas.host;
-        match (action(host, shard, self.member(shard.group), now), &mut self.open) {
-            (Action::Open { founds: true }, _) if database.staging.is_some() => {
-                let (home, me) = (self.replicas.home(shard.group), host.id);
-                let Some(ledger) = blocking(move || Ok(home.restored_ledger(me)?)).await? else {
-                    return Ok(());
-                };
-                self.open(database, shard.group, Some(Begin::Resume(ledger)), cx).await
-            }
-            (Action::Open { founds }, _) => {
-                let best = || plan::best_major(host.id, &now.state, &now.view).map(|(_, it)| it);
-                let major = database.postgres.major.or_else(best);
-                let new = NewDatabase { major, locale: database.postgres.locale };
-                self.open(database, shard.group, founds.then_some(Begin::Create(new)), cx).await
-            }
-            (Action::Leave, _) => self.delete(shard.group).await,
-            (Action::TakePart, Some(open)) => {
-                if database.postgres.citus.is_some() && open.endpoints.is_none() {
-                    let spec =
-                        crate::member::endpoints::spec(&self.replicas, database, &open.member);
-                    open.endpoints = Some(cx.child(spec));
-                }
-                open.follow(database, shard, now, cx);
-                Ok(())
-            }
-            _ => Ok(()),
+    fn shard<'a>(&self, now: &'a Observed) -> Option<(&'a DatabaseRecord, &'a ShardRecord)> {
+        let mut all = shards(&now.state);
+        let own =
+            all.find(|(it, number, _)| replica_name(actor_name(&it.name), *number) == self.name);
+        own.map(|(database, _, shard)| (database, shard))
+    }
+
+    /// Without its group, PostgreSQL would keep running and keep its place as the primary, but
+    /// never serve again.
+    async fn fail_if_stopped(&mut self) -> Result<(), StepError> {
+        let Some(group) = self.open.as_ref().map(|it| it.member.group.clone()) else {
+            return Ok(());
+        };
+        let GroupRole::Stopped(reason) = group.status().borrow().role.clone() else {
+            return Ok(());
+        };
+        let mut error = ReplicaError::GroupStopped(reason);
+        if group.divergence().is_some() {
+            // Both histories may use the same timelines, so the data cannot be rewound.
+            let discarded = async {
+                self.stop().await?;
+                let (home, term) = (self.replicas.home(group.id()), group.status().borrow().term);
+                blocking(move || Ok(home.has_data().then(|| home.set_aside(term)).transpose()?))
+                    .await?;
+                self.delete_group(group.id()).await
+            };
+            error = discarded.await.err().unwrap_or(error);
         }
+        Err(StepError::Crash(error.into()))
     }
 
     /// Deletes the replicas of removed databases that had this name.
@@ -194,18 +201,18 @@ impl ReplicaActor {
         for (group, database) in &now.state.dropped {
             let database = actor_name(database);
             if self.group == Some(*group) && self.name.split('#').next() == Some(database) {
-                self.delete(*group).await?;
-            } else if database == self.name && self.may_have_files(*group, now) {
+                self.delete_group(*group).await?;
+            } else if database == self.name && self.may_have_files(*group) {
                 // The actor of another shard may still be closing it.
                 let Some(_claim) = self.replicas.claims.try_claim(*group) else { continue };
-                self.delete(*group).await?;
+                self.delete_group(*group).await?;
             }
         }
         Ok(())
     }
 
-    pub fn may_have_files(&self, group: GroupId, now: &Observed) -> bool {
-        now.on_disk.contains(&group) || self.group == Some(group)
+    pub fn may_have_files(&self, group: GroupId) -> bool {
+        self.replicas.on_disk.borrow().contains(&group) || self.group == Some(group)
     }
 
     /// The replica of a group, if it is the open one.
@@ -213,14 +220,14 @@ impl ReplicaActor {
         self.open.as_ref().map(|open| &open.member).filter(|member| member.group.id() == group)
     }
 
-    pub async fn open(
+    pub async fn start(
         &mut self,
         database: &DatabaseRecord,
         group: GroupId,
         begin: Option<Begin>,
-        cx: &Context<ReplicaMessage>,
+        cx: &Context<Reconcile>,
     ) -> Result<(), ReplicaError> {
-        self.close().await?;
+        self.stop().await?;
         let thread = Thread::start().map_err(ReplicaError::Thread)?;
         let host = &self.replicas.host;
         (self.group, self.claim) = (None, None);
@@ -244,7 +251,7 @@ impl ReplicaActor {
     }
 
     /// Stops the server and closes the group. The files and the log stay.
-    pub async fn close(&mut self) -> Result<(), ReplicaError> {
+    pub async fn stop(&mut self) -> Result<(), ReplicaError> {
         // Nothing may be awaited between taking the replica and handing it to `work`.
         self.work.finish().await;
         let Some(open) = self.open.take() else { return Ok(()) };
@@ -252,7 +259,7 @@ impl ReplicaActor {
         Ok(self.work.run(open.close()).await?)
     }
 
-    /// Like [`ReplicaActor::close`], and reports the replica until a reconcile pass has ended.
+    /// Like [`Self::stop`], and reports the replica until a reconcile pass has ended.
     pub async fn close_as_restarting(&mut self) -> Result<(), ReplicaError> {
         let state = self.replicas.host.control.state();
         if let Some(status) =
@@ -260,13 +267,13 @@ impl ReplicaActor {
         {
             self.replicas.publish(&self.name, |it| it.restarting.replace(status).is_none());
         }
-        self.close().await
+        self.stop().await
     }
 
     /// Deletes the log and the files of a group.
-    pub async fn delete(&mut self, group: GroupId) -> Result<(), ReplicaError> {
+    pub async fn delete_group(&mut self, group: GroupId) -> Result<(), ReplicaError> {
         if self.group == Some(group) {
-            self.close().await?;
+            self.stop().await?;
             (self.group, self.claim) = (None, None);
         }
         let (consensus, home) = (self.replicas.host.consensus.clone(), self.replicas.home(group));

@@ -10,13 +10,15 @@ use rung_control_plane::{State, View};
 use rung_postgres::{Defect, Doing};
 use rung_postgres_proxy::{PostgresPlace, ReadTargets};
 use rung_proto::{GroupId, NodeId};
+use rung_storage::supervisor::Observed;
 
 use crate::member::handle::{Replicas, replica_name, shards};
 use crate::member::recover;
 use crate::member::{Member, set_if_different};
 
 /// Returns a view that includes the update.
-pub fn publish(replicas: &Replicas, state: &State) -> View {
+pub fn publish(replicas: &Replicas) -> Observed {
+    let state = &replicas.host.control.state();
     let (mut servers, mut statuses) = (Vec::new(), Vec::new());
     for (database, number, shard) in shards(state) {
         let snapshot = replicas.snapshot(&replica_name(&database.name, number));
@@ -42,15 +44,15 @@ pub fn publish(replicas: &Replicas, state: &State) -> View {
     }
     replicas.host.soft.update(|mine| mine.postgres_servers = servers);
     replicas.storage.report_external(statuses);
-    let view = replicas.host.view();
-    let places = shards(state).map(|(database, number, shard)| {
+    let now = Observed::now(&replicas.host);
+    let places = shards(&now.state).map(|(database, number, shard)| {
         let name = replica_name(&database.name, number);
-        let place = place(replicas, &name, shard, state, &view);
+        let place = place(replicas, &name, shard, &now.state, &now.view);
         let is_closed = database.postgres.paused || database.is_inactive();
         (name, if is_closed { without_clients(place) } else { place })
     });
     set_if_different(&replicas.places, Arc::new(places.collect()));
-    view
+    now
 }
 
 /// The status of a replica whose actor is stopping. A recovery must still wait for it, so it is
