@@ -4,6 +4,7 @@ pub mod backlogs;
 pub mod bindings;
 pub mod host;
 mod issuing;
+pub mod jobs;
 pub mod offers;
 pub mod role;
 mod service_ports;

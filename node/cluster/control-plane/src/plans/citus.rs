@@ -13,7 +13,7 @@ use crate::queries::databases::postgres::{self, citus, rollout};
 use crate::queries::view::View;
 use crate::state::citus::{CitusCommand, CitusJob};
 use crate::state::command::{Command, DatabaseCommand};
-use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
+use crate::state::database_upgrades::{DatabaseJob, UpgradeWork};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::{DatabaseRecord, State};
 
@@ -203,7 +203,7 @@ fn removal(database: &str, shard: u32) -> [StepRecord; 2] {
 }
 
 fn job(database: &str, what: impl Into<String>, job: CitusJob) -> StepRecord {
-    let job = UpgradeJob::Citus { store: database.to_owned(), job };
+    let job = DatabaseJob::Citus { store: database.to_owned(), job };
     StepRecord::new(what, Work::DatabaseUpgrade(UpgradeWork::Job(job)), JOB_MS)
 }
 

@@ -11,7 +11,7 @@ use rung_proto::{Code, Failure};
 use super::databases::{database_subject, find_database};
 use super::{Planned, Prepared, STEP_MS};
 use crate::state::command::{Command, DatabaseCommand};
-use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
+use crate::state::database_upgrades::{DatabaseJob, UpgradeWork};
 use crate::state::logins::{LoginRecord, Logins, check_login};
 use crate::state::operation::{NewOperation, StepRecord, Work};
 use crate::state::{DatabaseRecord, State, StoreKind};
@@ -178,7 +178,7 @@ fn refuse_if_used(app: &str, login: &str, state: &State, next: &str) -> Result<(
 }
 
 fn job(what: &str, database: &str, name: &str, change: RoleChange) -> StepRecord {
-    let job = UpgradeJob::Role { store: database.to_owned(), name: name.to_owned(), change };
+    let job = DatabaseJob::Role { store: database.to_owned(), name: name.to_owned(), change };
     StepRecord::new(what, Work::DatabaseUpgrade(UpgradeWork::Job(job)), STEP_MS)
 }
 

@@ -10,7 +10,7 @@ use super::{Planned, STEP_MS};
 use crate::queries::databases::postgres::{self, INSTALL};
 use crate::queries::view::View;
 use crate::state::database_upgrades::{
-    self, UpgradeCommand, UpgradeJob, UpgradeWork, inactive_name,
+    self, DatabaseJob, UpgradeCommand, UpgradeJob, UpgradeWork, inactive_name,
 };
 use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
 use crate::state::words::utc;
@@ -72,8 +72,12 @@ pub(super) fn wait(name: impl Into<String>, work: UpgradeWork, budget_ms: u64) -
     StepRecord::new(name, Work::DatabaseUpgrade(work), budget_ms)
 }
 
-pub(super) fn job(name: impl Into<String>, job: UpgradeJob, budget_ms: u64) -> StepRecord {
-    wait(name, UpgradeWork::Job(job), budget_ms)
+pub(super) fn job(
+    name: impl Into<String>,
+    job: impl Into<DatabaseJob>,
+    budget_ms: u64,
+) -> StepRecord {
+    wait(name, UpgradeWork::Job(job.into()), budget_ms)
 }
 
 /// A duration in the largest unit that divides it.

@@ -10,7 +10,7 @@ use crate::queries::databases::{copies, postgres};
 use crate::queries::view::View;
 use crate::state::command::{Command, DatabaseCommand};
 use crate::state::database_upgrades::{
-    MoveStep, UpgradeCommand, UpgradeJob, UpgradeWork, command, move_target,
+    DatabaseJob, MoveStep, UpgradeCommand, UpgradeWork, command, move_target,
 };
 use crate::state::operation::{NewOperation, StepRecord, Work, app_subject};
 use crate::state::staging::predecessor;
@@ -49,7 +49,7 @@ pub(super) fn plan(
         StepRecord::new(what, Work::Apply(vec![command(name, change)]), STEP_MS)
     };
     let run = |what: &str, step, budget_ms| {
-        job(what, UpgradeJob::Move { store: name.clone(), step }, budget_ms)
+        job(what, DatabaseJob::Move { store: name.clone(), step }, budget_ms)
     };
     let check = |node| {
         let what = format!("check the disk space on {}", state.node_name(node));

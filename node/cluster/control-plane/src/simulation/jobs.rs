@@ -10,7 +10,7 @@ use crate::queries::databases::staging::{Replication, replication};
 use crate::queries::lifecycle::lost_members;
 use crate::queries::upgrade::{Instruction, instruction};
 use crate::state::command::DatabaseCommand;
-use crate::state::database_upgrades::{MoveStep, UpgradeJob, move_target};
+use crate::state::database_upgrades::{DatabaseJob, MoveStep, UpgradeJob, move_target};
 use crate::state::restore::{RestoreTask, StorePoint};
 use crate::state::staging::{Staging, StagingCommand, staged_name};
 use crate::state::{NodeRecord, VolumePhase};
@@ -87,17 +87,19 @@ impl World {
             return;
         }
         let outcome = match job {
-            UpgradeJob::CopyData { .. } if self.random.chance(self.job_failures) => {
+            DatabaseJob::Upgrade(UpgradeJob::CopyData { .. })
+                if self.random.chance(self.job_failures) =>
+            {
                 failed("injected")
             }
-            UpgradeJob::CopyData { from, store }
+            DatabaseJob::Upgrade(UpgradeJob::CopyData { from, store })
                 if self.accepts_writes(&state.databases[from].shards[&0]) =>
             {
                 self.write(&state.databases[store].shards[&0], self.stored_writes(from))
                     .then_some(Ok(0))
             }
-            UpgradeJob::CopyData { .. } => failed("its source is down"),
-            UpgradeJob::Move { store, step: MoveStep::Finish } => {
+            DatabaseJob::Upgrade(UpgradeJob::CopyData { .. }) => failed("its source is down"),
+            DatabaseJob::Move { store, step: MoveStep::Finish } => {
                 let target = state.databases.get(&move_target(store));
                 let is_copied = !self.random.chance(self.job_failures)
                     && self.accepts_writes(&state.databases[store].shards[&0])
@@ -105,7 +107,7 @@ impl World {
                         .is_some_and(|it| self.write(&it.shards[&0], self.stored_writes(store)));
                 if is_copied { Some(Ok(0)) } else { failed("the last round failed") }
             }
-            UpgradeJob::VerifyUnchanged { store } => {
+            DatabaseJob::Upgrade(UpgradeJob::VerifyUnchanged { store }) => {
                 let old = state.inactive_store(store).map(|it| self.stored_writes(&it.name));
                 if old == Some(self.stored_writes(store)) {
                     Some(Ok(0))

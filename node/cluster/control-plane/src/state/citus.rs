@@ -5,7 +5,7 @@ use rung_api::{KeyRequest, StepState, TableSpreadRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::state::PostgresRecord;
-use crate::state::database_upgrades::{UpgradeJob, UpgradeWork};
+use crate::state::database_upgrades::{DatabaseJob, UpgradeWork};
 use crate::state::operation::{OperationRecord, StepRecord, Work};
 
 /// A step of enabling Citus for a database.
@@ -75,7 +75,7 @@ impl OperationRecord {
             step.state == StepState::Failed
                 && matches!(
                     step.work,
-                    Work::DatabaseUpgrade(UpgradeWork::Job(UpgradeJob::Citus { .. }))
+                    Work::DatabaseUpgrade(UpgradeWork::Job(DatabaseJob::Citus { .. }))
                 )
         };
         let rest = self.compensation.iter_mut().skip_while(|step| !is_failed_drain(step)).skip(1);

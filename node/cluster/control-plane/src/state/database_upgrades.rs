@@ -52,7 +52,7 @@ pub enum UpgradeCommand {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpgradeWork {
-    Job(UpgradeJob),
+    Job(DatabaseJob),
     /// All replicas of the store vote and serve.
     Replicated {
         store: String,
@@ -70,6 +70,21 @@ pub enum UpgradeWork {
 /// Work that one node does. It can be repeated, also by several nodes at once.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+pub enum DatabaseJob {
+    /// Changes a role on the primary.
+    Role { store: String, name: String, change: rung_api::RoleChange },
+    /// Changes the shards of a database.
+    Citus { store: String, job: super::citus::CitusJob },
+    /// Moves an embedded database to PostgreSQL. A repeated copy fails.
+    Move { store: String, step: MoveStep },
+    /// Stored under the names of its own variants.
+    #[serde(untagged)]
+    Upgrade(UpgradeJob),
+}
+
+/// A step of a major version upgrade.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum UpgradeJob {
     /// Checks that a node has the programs, extensions and disk space for the new version.
     Check { store: String, major: u32, node: NodeId },
@@ -83,12 +98,6 @@ pub enum UpgradeJob {
     VerifyUnchanged { store: String },
     /// Permits the app's logins, and stops jobs of earlier steps from taking effect.
     Unfence { store: String },
-    /// Changes a role on the primary.
-    Role { store: String, name: String, change: rung_api::RoleChange },
-    /// Changes the shards of a database.
-    Citus { store: String, job: super::citus::CitusJob },
-    /// Moves an embedded database to PostgreSQL. A repeated copy fails.
-    Move { store: String, step: MoveStep },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -103,6 +112,12 @@ pub enum MoveStep {
     /// Fences the embedded database, and copies its last changes.
     Finish,
     Unfence,
+}
+
+impl From<UpgradeJob> for DatabaseJob {
+    fn from(job: UpgradeJob) -> Self {
+        Self::Upgrade(job)
+    }
 }
 
 /// The inactive store that an embedded database moves into.
@@ -149,4 +164,31 @@ impl OperationRecord {
 
 pub(crate) fn command(database: &str, change: UpgradeCommand) -> Command {
     Command::Database { database: database.to_owned(), change: DatabaseCommand::Upgrade(change) }
+}
+
+#[cfg(test)]
+mod tests {
+    use rung_proto::encoding::{decode, encode};
+
+    use super::*;
+    use crate::state::citus::CitusJob;
+
+    #[test]
+    fn the_job_of_an_upgrade_is_stored_without_a_wrapper() {
+        let fence = UpgradeJob::Fence { store: "a".to_owned() };
+        assert_eq!(encode(&DatabaseJob::from(fence.clone())), b"\x81\xa5fence\x81\xa5store\xa1a");
+        let check = UpgradeJob::Check { store: "a".to_owned(), major: 17, node: NodeId(u64::MAX) };
+        for job in [fence, check] {
+            assert_eq!(decode::<DatabaseJob>(&encode(&job)).unwrap(), job.into());
+        }
+        let store = || "a".to_owned();
+        for job in [
+            DatabaseJob::Move { store: store(), step: MoveStep::Copy },
+            DatabaseJob::Move { store: store(), step: MoveStep::Check { node: NodeId(u64::MAX) } },
+            DatabaseJob::Citus { store: store(), job: CitusJob::Fill { shard: 1, from: None } },
+            DatabaseJob::Citus { store: store(), job: CitusJob::Install },
+        ] {
+            assert_eq!(decode::<DatabaseJob>(&encode(&job)).unwrap(), job);
+        }
+    }
 }

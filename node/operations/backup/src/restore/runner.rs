@@ -1,128 +1,77 @@
-//! The actor that carries out this node's jobs of restores, and reports their outcomes.
+//! The jobs of restores.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use rung_api::soft::RestoreStatus;
+use rung_control_plane::State;
 use rung_control_plane::state::restore::RestoreTask;
 use rung_control_plane::state::words::utc;
 use rung_host::cluster::protocol::{LeaderAnswer, LeaderRequest};
+use rung_host::handle::jobs::{self, Duty, Jobs, Outcomes};
 use rung_proto::{Code, Failure, OperationId};
 use rung_repository::Repository;
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use tokio::task::AbortHandle;
+use rung_runtime::ChildSpec;
 use tokio::time::sleep;
 use tracing::Instrument;
 
 use super::{bundles, is_transient, unexpected_answer};
 use crate::{Backups, RestoredPoint};
 
-/// How often the executor of a waiting job is determined.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 const MAX_ATTEMPTS: u32 = 5;
 /// Enough for an outage of at least an hour.
 const MAX_OUTAGE_ATTEMPTS: u32 = 1200;
 
 pub(super) fn spec(backups: &Backups) -> ChildSpec {
-    let backups = backups.clone();
-    let create = move |cx: &Context<Message>| {
-        cx.watch(backups.host.control.watch_state(), || Message::Reconcile);
-        cx.notify(Message::Reconcile);
-        let poll = cx.timer(|| Message::Reconcile);
-        Runner { backups: backups.clone(), jobs: BTreeMap::new(), poll }
-    };
-    ChildSpec::actor("restores", create).never_give_up()
+    let own = backups.clone();
+    jobs::spec("restores", &backups.host, move |_| Restores(own.clone()))
 }
 
-/// An operation, and the key of its task.
-type JobId = (OperationId, String);
+struct Restores(Backups);
 
-enum Message {
-    Reconcile,
-    /// Without an outcome, the job is left to whichever node is its executor now.
-    Ended(JobId, Option<Result<RestoredPoint, Failure>>),
-}
+impl Jobs for Restores {
+    /// An operation, and the key of its task.
+    type Id = (OperationId, String);
+    type Job = RestoreTask;
+    type Outcome = Result<RestoredPoint, Failure>;
 
-struct Job {
-    task: AbortHandle,
-    outcome: Option<Result<u64, Failure>>,
-    note: Option<String>,
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-struct Runner {
-    backups: Backups,
-    jobs: BTreeMap<JobId, Job>,
-    poll: Timer,
-}
-
-impl Actor for Runner {
-    type Message = Message;
-
-    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
-        match message {
-            Message::Reconcile => self.reconcile(cx),
-            Message::Ended(id, None) => {
-                self.jobs.remove(&id);
-                self.poll.set(RETRY_DELAY);
-            }
-            Message::Ended(id, Some(outcome)) => {
-                if let Some(job) = self.jobs.get_mut(&id) {
-                    job.note = outcome.as_ref().ok().and_then(|it| it.note.clone());
-                    job.outcome = Some(outcome.map(|it| it.at_ms));
-                }
-            }
-        }
-        self.publish();
-        Ok(())
-    }
-}
-
-impl Runner {
-    fn reconcile(&mut self, cx: &Context<Message>) {
-        let (host, state) = (&self.backups.host, self.backups.host.control.state());
-        let wanted = state.operations.values().filter_map(|operation| {
-            let task = &operation.restore_job()?.task;
-            Some(((operation.id, task.key()), task))
+    fn due(&mut self, state: &State, _: &Outcomes<Self>) -> Vec<(Self::Id, Duty<RestoreTask>)> {
+        let host = &self.0.host;
+        let due = state.operations.values().filter_map(|operation| {
+            let (task, view) = (&operation.restore_job()?.task, host.view());
+            let is_taken =
+                task.reports(operation.id, &view).iter().any(|(node, _)| *node != host.id);
+            let is_mine = !is_taken && task.executor(state, &view) == Some(host.id);
+            Some((
+                (operation.id, task.key()),
+                if is_mine { Duty::Run(task.clone()) } else { Duty::Wait },
+            ))
         });
-        let mut wanted: BTreeMap<JobId, &RestoreTask> = wanted.collect();
-        self.jobs.retain(|id, _| wanted.remove(id).is_some());
-        if wanted.is_empty() {
-            return;
-        }
-        self.poll.set(POLL_INTERVAL);
-        let view = host.view();
-        for (id, task) in wanted {
-            let is_taken = task.reports(id.0, &view).iter().any(|(node, _)| *node != host.id);
-            if is_taken || task.executor(&state, &view) != Some(host.id) {
-                continue;
-            }
-            let span = tracing::info_span!("restore", operation = %id.0, job = id.1);
-            let (backups, task, ended) = (self.backups.clone(), task.clone(), id.clone());
-            let work = async move {
-                let outcome = run(&backups, ended.0, &task).await;
-                Message::Ended(ended, outcome)
-            };
-            let task = cx.pipe(work.instrument(span));
-            self.jobs.insert(id, Job { task, outcome: None, note: None });
-        }
+        due.collect()
     }
 
-    fn publish(&self) {
-        let report = |((operation, key), job): (&JobId, &Job)| RestoreStatus {
-            operation: *operation,
-            store: key.clone(),
-            outcome: job.outcome.clone(),
-            note: job.note.clone(),
-        };
-        let reports: Vec<RestoreStatus> = self.jobs.iter().map(report).collect();
-        let soft = &self.backups.host.soft;
+    fn start(
+        &mut self,
+        id: &Self::Id,
+        task: RestoreTask,
+    ) -> BoxFuture<'static, Option<Self::Outcome>> {
+        let (backups, operation) = (self.0.clone(), id.0);
+        let span = tracing::info_span!("restore", %operation, job = id.1);
+        async move { run(&backups, operation, &task).await }.instrument(span).boxed()
+    }
+
+    fn report(&self, outcomes: &Outcomes<Self>) {
+        let reports =
+            Vec::from_iter(outcomes.iter().map(|((operation, key), outcome)| RestoreStatus {
+                operation: *operation,
+                store: key.clone(),
+                outcome:
+                    outcome.as_ref().map(|it| it.as_ref().map(|it| it.at_ms).map_err(Clone::clone)),
+                note: outcome.as_ref().and_then(|it| it.as_ref().ok()?.note.clone()),
+            }));
+        let soft = &self.0.host.soft;
         if soft.mine().restores != reports {
             soft.update(|mine| mine.restores = reports);
         }

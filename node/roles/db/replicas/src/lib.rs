@@ -39,7 +39,7 @@ impl Replicas {
             claims: member::claims::Claims::default(),
             host: Arc::clone(host),
             imports: watch::Sender::default(),
-on_disk: watch::Sender::default(),
+            on_disk: watch::Sender::default(),
             scratch: member::scratch::ScratchSpace::new(host.data.join(DIRECTORY)),
             storage: storage.clone(),
             snapshots: watch::Sender::default(),
@@ -61,7 +61,7 @@ on_disk: watch::Sender::default(),
 
     /// The actor `postgres-upgrades`, which runs the jobs of major version upgrades.
     pub fn upgrade_actor(&self) -> ChildSpec {
-        procedures::upgrade::spec(self)
+        procedures::runner::spec(self)
     }
 }
 

@@ -3,4 +3,7 @@
 pub mod citus;
 pub mod import;
 pub mod migrate;
-pub mod upgrade;
+mod primary;
+mod role_change;
+pub mod runner;
+mod upgrade;

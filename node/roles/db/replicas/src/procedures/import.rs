@@ -1,9 +1,9 @@
 //! `ctl db import`: its requests, and the actor that runs each phase on the database's primary.
 //! `DESIGN.md` explains why the source and the copy never both accept writes.
 
-mod actor;
 mod job;
 mod requests;
+mod runner;
 
 use rung_api::import::{ImportOptions, ImportPhase};
 use rung_api::{Finding, Severity};
@@ -17,9 +17,9 @@ use rung_postgres::Home;
 use rung_postgres::import::{ImportError, Service};
 use rung_proto::{Code, Failure};
 
-pub use actor::spec;
 pub(crate) use requests::serve;
 pub use requests::{plan, status, submit};
+pub use runner::spec;
 
 use crate::member::handle::{Replicas, databases};
 use crate::member::scratch::Scratch;

@@ -1,123 +1,107 @@
-//! The actor that runs this node's jobs of major version upgrades, shard changes and moves to
-//! PostgreSQL, and reports their outcomes.
-//!
-//! It stores nothing. After a crash or a failover, a job starts again on its executor.
+//! The jobs of a major version upgrade, and what their failures mean to the operator.
 
-pub(crate) mod job;
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-
-use futures_util::FutureExt;
-use rung_api::soft::RestoreStatus;
 use rung_control_plane::queries::databases::postgres::upgrade::JobId;
 use rung_control_plane::state::database_upgrades::UpgradeJob;
-use rung_proto::{Failure, OperationId};
-use rung_runtime::{Actor, ChildSpec, Context, TaskResult, Timer};
-use tokio::task::AbortHandle;
-use tracing::Instrument;
+use rung_postgres::upgrade::{
+    FenceToken, Transfer, UpgradeError, check, fence, unfence, verify_unchanged,
+};
+use rung_postgres::{Problem, roles};
+use rung_proto::{Code, Failure};
 
+use super::primary::{MAX_ATTEMPTS, Servers, connect, on_primary};
+use crate::copies::backup::scratch_file;
 use crate::member::handle::Replicas;
-use crate::procedures::migrate::online::{Move, MoveJob};
 
-/// How often the executors are determined while an upgrade waits for a job.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-pub fn spec(replicas: &Replicas) -> ChildSpec {
-    let replicas = replicas.clone();
-    let create = move |cx: &Context<Message>| {
-        cx.watch(replicas.host.control.watch_state(), || Message::Reconcile);
-        cx.notify(Message::Reconcile);
-        let poll = cx.timer(|| Message::Reconcile);
-        Runner { replicas: replicas.clone(), jobs: BTreeMap::new(), moves: BTreeMap::new(), poll }
+pub async fn run(replicas: Replicas, id: JobId, job: UpgradeJob) -> Result<(), Failure> {
+    let source = match &job {
+        UpgradeJob::CopySchema { from, .. } | UpgradeJob::CopyData { from, .. } => from,
+        _ => job.store(),
     };
-    ChildSpec::actor("postgres-upgrades", create).never_give_up()
+    // Nothing else would let the app log in again.
+    let max_attempts =
+        if matches!(job, UpgradeJob::Unfence { .. }) { u32::MAX } else { MAX_ATTEMPTS };
+    let attempt = |servers| {
+        let (replicas, job) = (replicas.clone(), job.clone());
+        async move { attempt(&replicas, id, &job, servers).await }
+    };
+    let result = on_primary(&replicas, (source, job.store()), max_attempts, attempt).await?;
+    result.map_err(|error| failure(&job, replicas.host.name(), &error))
 }
 
-enum Message {
-    Reconcile,
-    Ended(JobId, Result<(), Failure>),
-}
-
-struct Job {
-    task: AbortHandle,
-    outcome: Option<Result<(), Failure>>,
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-struct Runner {
-    replicas: Replicas,
-    jobs: BTreeMap<JobId, Job>,
-    moves: BTreeMap<OperationId, Arc<Move>>,
-    poll: Timer,
-}
-
-impl Actor for Runner {
-    type Message = Message;
-
-    async fn handle(&mut self, message: Message, cx: &Context<Message>) -> TaskResult {
-        match message {
-            Message::Reconcile => self.reconcile(cx),
-            Message::Ended(id, outcome) => {
-                self.jobs.entry(id).and_modify(|job| job.outcome = Some(outcome));
+async fn attempt(
+    replicas: &Replicas,
+    id: JobId,
+    job: &UpgradeJob,
+    servers: Servers,
+) -> Result<(), UpgradeError> {
+    let (database, target) = (database_of(job), replicas.home(servers.target.group));
+    let token = FenceToken { operation: id.operation.0, step: id.step };
+    match job {
+        UpgradeJob::Fence { .. } => Ok(fence(&target, database, token).await?),
+        UpgradeJob::Unfence { .. } => {
+            unfence(&target, database, token).await?;
+            // After a rollback, it lacks the logins that were added since the upgrade.
+            let logins = crate::inspect::roles::logins(&replicas.host, database);
+            if let Err(error) = roles::provide(&target, database, &logins).await {
+                tracing::warn!(role = "db", %error, "a login may need `ctl db login add` again");
             }
+            Ok(())
         }
-        let report = |(id, job): (&JobId, &Job)| RestoreStatus {
-            note: self.moves.get(&id.operation).map(|it| it.note()).filter(|it| !it.is_empty()),
-            ..id.report(job.outcome.clone().map(|it| it.map(|()| 0)))
-        };
-        let reports: Vec<_> = self.jobs.iter().map(report).collect();
-        let soft = &self.replicas.host.soft;
-        if soft.mine().database_upgrades != reports {
-            soft.update(|mine| mine.database_upgrades = reports);
+        UpgradeJob::VerifyUnchanged { .. } => verify_unchanged(&target, database).await,
+        UpgradeJob::Check { major, .. } => {
+            let scratch = replicas.scratch.allocate().await;
+            let source = connect(replicas, servers.source, &scratch.home)?;
+            check(&source, database, *major, &scratch.home).await
         }
-        Ok(())
-    }
-}
-
-impl Runner {
-    fn reconcile(&mut self, cx: &Context<Message>) {
-        let host = &self.replicas.host;
-        let state = host.control.state();
-        let wanted = state.operations.values().filter_map(|operation| operation.upgrade_job());
-        let wanted: BTreeMap<JobId, &UpgradeJob> = wanted.collect();
-        self.jobs.retain(|id, _| wanted.contains_key(id));
-        for ended in self.moves.extract_if(.., |id, _| !state.is_running(*id)) {
-            // It may delete a large file.
-            tokio::task::spawn_blocking(|| drop(ended));
-        }
-        if wanted.is_empty() {
-            return;
-        }
-        self.poll.set(POLL_INTERVAL);
-        let view = host.view();
-        for (id, job) in wanted {
-            let has_succeeded =
-                self.jobs.get(&id).is_some_and(|it| matches!(it.outcome, Some(Ok(()))));
-            match job.executor(&state, &view) {
-                Some(node) if node == host.id && !self.jobs.contains_key(&id) => {
-                    let span = tracing::info_span!("db_upgrade", operation = %id.operation, ?job);
-                    let (replicas, operation) = (self.replicas.clone(), id.operation);
-                    let work = match job.clone() {
-                        UpgradeJob::Move { store: database, step } => {
-                            let shared = Arc::clone(self.moves.entry(operation).or_default());
-                            MoveJob { replicas, operation, database, shared }.run(step).boxed()
-                        }
-                        job => job::run(replicas, id, job).boxed(),
-                    };
-                    let work = async move { Message::Ended(id, work.await) };
-                    let task = cx.pipe(work.instrument(span));
-                    self.jobs.insert(id, Job { task, outcome: None });
-                }
-                Some(node) if node != host.id && !has_succeeded => _ = self.jobs.remove(&id),
-                _ => {}
+        UpgradeJob::CopySchema { .. } | UpgradeJob::CopyData { .. } => {
+            let scratch = replicas.scratch.allocate().await;
+            let source = connect(replicas, servers.source, &scratch.home)?;
+            let file = || {
+                let file = scratch_file(&replicas.host, "a scratch file cannot be created");
+                file.map_err(Problem::interrupted)
+            };
+            let files = [file()?, file()?];
+            let transfer = Transfer { source: &source, target: &target, database, files };
+            match job {
+                UpgradeJob::CopyData { .. } => transfer.copy(token).await,
+                _ => transfer.test_schema().await,
             }
         }
     }
+}
+
+/// The name of the database and its role in both versions.
+fn database_of(job: &UpgradeJob) -> &str {
+    job.store().split_once('/').map_or(job.store(), |(_, database)| database)
+}
+
+fn failure(job: &UpgradeJob, node: &str, error: &UpgradeError) -> Failure {
+    let database = database_of(job);
+    let unfit = format!("{node} cannot run {database} on the new version of PostgreSQL");
+    let (code, what, next) = match error {
+        UpgradeError::MissingExtensions(_) => (
+            Code::Precondition,
+            unfit,
+            "install their packages for the new version on every node, then try again".to_owned(),
+        ),
+        UpgradeError::NoSpace { .. } => {
+            (Code::DiskFull, unfit, "free disk space there, then try again".to_owned())
+        }
+        UpgradeError::Rejected(_) => (
+            Code::Precondition,
+            format!("the new version of PostgreSQL cannot load {database}"),
+            "the old version continues to serve; correct the cause, then try again".to_owned(),
+        ),
+        UpgradeError::Changed => (
+            Code::DataLoss,
+            format!("a rollback would lose the writes to {database} since its upgrade"),
+            format!("`ctl db upgrade {database} --rollback --accept-data-loss` discards them"),
+        ),
+        UpgradeError::Server(_) => (
+            Code::Precondition,
+            format!("the version of {database} was not changed, because a step failed on {node}"),
+            "see `ctl doctor` and `ctl logs db`, then try again".to_owned(),
+        ),
+    };
+    Failure::new(code, what).because(error).next(next)
 }

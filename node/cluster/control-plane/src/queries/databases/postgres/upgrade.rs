@@ -12,7 +12,7 @@ use rung_proto::{Code, Failure, GroupId, NodeId, OperationId};
 use crate::queries::lifecycle::{is_overdue, lost_nodes};
 use crate::queries::progress::Progress;
 use crate::queries::view::View;
-use crate::state::database_upgrades::{MoveStep, UpgradeJob, UpgradeWork};
+use crate::state::database_upgrades::{DatabaseJob, MoveStep, UpgradeJob, UpgradeWork};
 use crate::state::operation::{OperationRecord, Work};
 use crate::state::{ShardRecord, State};
 /// Steps of a compensation are numbered from here, after every step of a plan.
@@ -56,19 +56,36 @@ impl UpgradeJob {
             | Self::Fence { store }
             | Self::CopyData { store, .. }
             | Self::VerifyUnchanged { store }
-            | Self::Move { store, .. }
-            | Self::Role { store, .. }
-            | Self::Citus { store, .. }
             | Self::Unfence { store } => store,
+        }
+    }
+}
+
+impl DatabaseJob {
+    pub fn store(&self) -> &str {
+        match self {
+            Self::Upgrade(job) => job.store(),
+            Self::Move { store, .. } | Self::Role { store, .. } | Self::Citus { store, .. } => {
+                store
+            }
+        }
+    }
+
+    /// The node that it checks. All other jobs run on the primary.
+    fn checked_node(&self) -> Option<NodeId> {
+        match self {
+            Self::Upgrade(UpgradeJob::Check { node, .. })
+            | Self::Move { step: MoveStep::Check { node }, .. } => Some(*node),
+            _ => None,
         }
     }
 
     /// The node that should run it.
     pub fn executor(&self, state: &State, view: &View) -> Option<NodeId> {
-        if let Self::Check { node, .. } | Self::Move { step: MoveStep::Check { node }, .. } = self {
-            return view.is_up(*node).then_some(*node);
+        match self.checked_node() {
+            Some(node) => view.is_up(node).then_some(node),
+            None => view.serving_primary(group(self.store(), state)?),
         }
-        view.serving_primary(group(self.store(), state)?)
     }
 }
 
@@ -79,7 +96,7 @@ pub fn group(store: &str, state: &State) -> Option<GroupId> {
 
 impl OperationRecord {
     /// The job that it waits for.
-    pub fn upgrade_job(&self) -> Option<(JobId, &UpgradeJob)> {
+    pub fn upgrade_job(&self) -> Option<(JobId, &DatabaseJob)> {
         let (index, step) = self.current_step()?;
         let Work::DatabaseUpgrade(UpgradeWork::Job(job)) = &step.work else { return None };
         let step = if self.undoing { FIRST_UNDO_STEP + index } else { index };
@@ -136,7 +153,7 @@ pub(super) fn replicated(
     Progress::Waiting(format!("{name}: {}", problem.unwrap_or("its replica is not ready")))
 }
 
-fn job_progress(id: JobId, job: &UpgradeJob, state: &State, view: &View) -> Progress {
+fn job_progress(id: JobId, job: &DatabaseJob, state: &State, view: &View) -> Progress {
     let outcome_on = |node: &NodeId| {
         let reports = &view.soft.get(node)?.database_upgrades;
         reports.iter().find(|report| id.is_of(report))?.outcome.as_ref()
@@ -145,18 +162,14 @@ fn job_progress(id: JobId, job: &UpgradeJob, state: &State, view: &View) -> Prog
     if view.soft.keys().any(|node| matches!(outcome_on(node), Some(Ok(_)))) {
         return Progress::Reached;
     }
-    match (job.executor(state, view), job) {
+    match (job.executor(state, view), job.checked_node()) {
         (Some(node), _) => match outcome_on(&node) {
             Some(Err(failure)) => Progress::Failed(failure.clone()),
             _ => Progress::Waiting(
                 id.note(view).unwrap_or_else(|| format!("on {}", state.node_name(node))),
             ),
         },
-        (
-            None,
-            UpgradeJob::Check { node, .. }
-            | UpgradeJob::Move { step: MoveStep::Check { node }, .. },
-        ) => Progress::Waiting(format!("{} is down", state.node_name(*node))),
+        (None, Some(node)) => Progress::Waiting(format!("{} is down", state.node_name(node))),
         (None, _)
             if lost_nodes(job.store(), state, view).is_some_and(|it| is_overdue(&it, view)) =>
         {

@@ -14,7 +14,7 @@ use super::{recorded_calls, session};
 use crate::copies::backup::scratch_file;
 use crate::member::handle::Replicas;
 use crate::member::thread::on_own_thread;
-use crate::procedures::upgrade::job::{Primary, connect};
+use crate::procedures::primary::{Primary, connect};
 
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// Limits a node to one temporary server.

@@ -19,7 +19,7 @@ use super::source::{Source, unfence};
 use crate::copies::backup::BACKUPS;
 use crate::member::handle::Replicas;
 use crate::member::thread::on_own_thread;
-use crate::procedures::upgrade::job::{Primary, connect};
+use crate::procedures::primary::{Primary, connect};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use super::*;
 use crate::decisions::databases::tests::{copies_follow, last_operation};
 use crate::reconcile::Action;
 use crate::state::citus::CitusJob;
-use crate::state::database_upgrades::UpgradeJob;
+use crate::state::database_upgrades::DatabaseJob;
 
 const SPLIT: ShardChange = ShardChange::Split { shard: None };
 
@@ -73,7 +73,7 @@ impl World {
             let servers: Vec<_> = self.shop().shards.values().map(server).collect();
             for soft in self.view.soft.values_mut() {
                 soft.postgres_servers.clone_from(&servers);
-                if let Some((id, UpgradeJob::Citus { job, .. })) =
+                if let Some((id, DatabaseJob::Citus { job, .. })) =
                     last_operation(&self.machine).upgrade_job()
                 {
                     let outcome =
