@@ -12,7 +12,6 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::error::ErrorKind::{ArgumentConflict, MissingRequiredArgument};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, Error};
-use rung_proto::{Code, Failure};
 
 use super::Arguments;
 
