@@ -2,6 +2,7 @@
 
 pub mod backlogs;
 pub mod bindings;
+pub mod calls;
 pub mod host;
 mod issuing;
 pub mod jobs;

@@ -9,7 +9,7 @@ use rung_host::Host;
 use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_series::{SegmentSummary, Want};
-use rung_transport::{CallRefusal, IncomingCall, Lane};
+use rung_transport::{CallRefusal, IncomingCall};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -89,10 +89,9 @@ async fn call<T: DeserializeOwned>(
         let name = host.control.state().node_name(node);
         Failure::new(Code::Unreachable, format!("{name} did not exchange history")).because(why)
     };
-    let body = Bytes::from(encoding::encode(request));
-    let response = host.mesh.call(node, Lane::Calls, service::HISTORY, body, timeout).await;
-    let response = response.map_err(|error| failed(error.to_string()))?;
-    encoding::decode(&response).map_err(|error| failed(error.to_string()))
+    host.ask(node, service::HISTORY, request, timeout)
+        .await
+        .map_err(|error| failed(error.to_string()))
 }
 
 pub async fn serve(recorder: Recorder, call: IncomingCall) -> Result<Bytes, CallRefusal> {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{Identity, PgType, TypeUse};
+use crate::{SqlError, SqlState};
 use declared::Declared;
 
 /// Every relation of one database at one version. There is one schema, `public`.
@@ -233,4 +234,15 @@ pub(crate) fn split_key(key: &str) -> (&str, bool) {
         Some(expression) => (expression, true),
         None => (key, false),
     }
+}
+
+pub(crate) fn missing_relation(name: &str) -> SqlError {
+    SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
+}
+
+pub(crate) fn missing_column(column: &str, table: &str) -> SqlError {
+    SqlError::new(
+        SqlState::UNDEFINED_COLUMN,
+        format!("column \"{column}\" of relation \"{table}\" does not exist"),
+    )
 }

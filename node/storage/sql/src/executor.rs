@@ -36,6 +36,7 @@ pub(crate) use shard_hook::{RunPlan, ShardHook};
 pub use touched::Written;
 
 use crate::analyze::{Plan, Tag};
+use crate::catalog::missing_relation;
 use crate::context::{Context, SharedContext};
 use crate::result::{Complete, Description, Formats, Parameters, ResultColumn, RowSink};
 use crate::row_locks::LockLog;
@@ -347,10 +348,7 @@ impl Executor {
     fn lock_tables(&mut self, tables: &[String]) -> Result<Complete, SqlError> {
         let catalog = self.catalog()?;
         match tables.iter().find(|table| catalog.relation(table).is_none()) {
-            Some(table) => Err(SqlError::new(
-                SqlState::UNDEFINED_TABLE,
-                format!("relation \"{table}\" does not exist"),
-            )),
+            Some(table) => Err(missing_relation(table)),
             None => Ok(Complete { tag: "LOCK TABLE".to_owned(), ..Complete::default() }),
         }
     }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::{SqlError, SqlState};
+
 /// A PostgreSQL type.
 ///
 /// | type | stored in SQLite as |
@@ -128,4 +130,11 @@ pub(crate) fn storage(data_type: &PgType) -> (&'static str, Option<&'static str>
         | PgType::Array(_)
         | PgType::Record(_) => ("TEXT", None),
     }
+}
+
+pub(crate) fn cannot_convert(from: &PgType, to: &PgType) -> SqlError {
+    SqlError::new(
+        SqlState::CANNOT_COERCE,
+        format!("cannot cast type {} to {}", from.name(), to.name()),
+    )
 }

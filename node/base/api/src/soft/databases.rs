@@ -136,6 +136,35 @@ pub struct CopyStatus {
     pub is_changing: bool,
 }
 
+impl CopyStatus {
+    /// A replica that is closed, and has no position.
+    pub fn stopped(database: &str, shard: u32, group: GroupId, generation: u64) -> Self {
+        Self {
+            database: database.to_owned(),
+            shard,
+            group,
+            kind: CopyKind::Replica,
+            state: CopyState::Stopped,
+            generation,
+            epoch: 0,
+            sequence: 0,
+            lag_ms: None,
+            voters: Vec::new(),
+            learners: Vec::new(),
+            problem: None,
+            snapshot_bytes: 0,
+            last: None,
+            sealed: None,
+            archive: None,
+            scrub: None,
+            abstains: false,
+            is_unfit: false,
+            blocker: None,
+            is_changing: false,
+        }
+    }
+}
+
 /// The PostgreSQL server of one database on a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PostgresServer {

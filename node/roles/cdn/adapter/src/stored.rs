@@ -12,7 +12,7 @@ use rung_cdn::Asset;
 use rung_host::cluster::protocol::service;
 use rung_proto::{Code, Failure, NodeId, encoding};
 use rung_runtime::service as handler;
-use rung_transport::{CallRefusal, IncomingCall, Lane};
+use rung_transport::{CallRefusal, IncomingCall};
 
 use crate::CdnRole;
 
@@ -82,15 +82,9 @@ pub async fn everywhere(role: &CdnRole, wanted: CdnWanted) -> CdnStored {
 }
 
 async fn ask(role: &CdnRole, other: NodeId, wanted: CdnWanted) -> Option<CdnStored> {
-    let question = Bytes::from(encoding::encode(&wanted));
-    let call = role.host.mesh.call(other, Lane::Calls, service::CDN_STORED, question, ASK);
-    match call.await {
-        Ok(answer) => encoding::decode(&answer).ok(),
-        Err(error) => {
-            tracing::debug!(%other, %error, "a node did not report its cached responses");
-            None
-        }
-    }
+    let log =
+        |error: &_| tracing::debug!(%other, %error, "a node did not report its cached responses");
+    role.host.ask(other, service::CDN_STORED, &wanted, ASK).await.inspect_err(log).ok()
 }
 
 /// One row for what several nodes have.

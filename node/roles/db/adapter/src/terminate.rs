@@ -9,7 +9,7 @@ use rung_api::{SqlSession, TerminateRequest};
 use rung_host::cluster::protocol::service;
 use rung_postgres_replicas::statements;
 use rung_proto::{Code, Failure, NodeId, encoding};
-use rung_transport::{IncomingCall, Lane};
+use rung_transport::IncomingCall;
 
 use crate::requests::is_server;
 use crate::{DbRole, top};
@@ -69,10 +69,7 @@ pub async fn run(
 
 async fn on_node(role: &DbRole, node: NodeId, session: &SqlSession) -> bool {
     if node != role.host.id {
-        let body = Bytes::from(encoding::encode(session));
-        let call =
-            role.host.mesh.call(node, Lane::Calls, service::DATABASE_TERMINATE, body, TIMEOUT);
-        call.await.is_ok_and(|response| encoding::decode(&response).unwrap_or(false))
+        role.host.ask(node, service::DATABASE_TERMINATE, session, TIMEOUT).await.unwrap_or(false)
     } else if is_server(role, &session.database) {
         session.node == role.host.name()
             && Box::pin(statements::terminate(&role.postgres, session)).await

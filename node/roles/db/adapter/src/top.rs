@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{
     DatabaseTop, HotKey, HotKeys, SlowStatement, SqlNode, StatementTop, UnsupportedStatement,
@@ -13,7 +12,6 @@ use rung_db::{Server, Unsupported};
 use rung_host::cluster::protocol::service;
 use rung_postgres_replicas::statements;
 use rung_proto::{NodeId, encoding};
-use rung_transport::Lane;
 
 use crate::DbRole;
 
@@ -154,13 +152,7 @@ pub async fn gather(role: &DbRole, most: usize) -> DatabaseTop {
 }
 
 async fn ask(role: &DbRole, other: NodeId, most: usize) -> Option<DatabaseTop> {
-    let body = Bytes::from(encoding::encode(&most));
-    let call = role.host.mesh.call(other, Lane::Calls, service::DATABASE_TOP, body, ASK);
-    match call.await {
-        Ok(answer) => encoding::decode(&answer).ok(),
-        Err(error) => {
-            tracing::debug!(%other, %error, "a node did not report its client activity");
-            None
-        }
-    }
+    let log =
+        |error: &_| tracing::debug!(%other, %error, "a node did not report its client activity");
+    role.host.ask(other, service::DATABASE_TOP, &most, ASK).await.inspect_err(log).ok()
 }

@@ -42,6 +42,7 @@ use rung_postgres::{
     ServerSettings, Term, UploadStatus, coordinator,
 };
 use rung_proto::{GroupId, NodeId};
+use rung_runtime::set_if_different;
 use rung_runtime::{Child, Context};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -448,15 +449,4 @@ async fn inspect_files(replicas: Replicas, member: Member, files: watch::Sender<
             () = rung_sched::tick(INSPECT_INTERVAL) => {}
         }
     }
-}
-
-/// Returns whether the value has changed.
-pub fn set_if_different<T: PartialEq>(sender: &watch::Sender<T>, value: T) -> bool {
-    sender.send_if_modified(|known| {
-        let differs = *known != value;
-        if differs {
-            *known = value;
-        }
-        differs
-    })
 }

@@ -14,7 +14,7 @@ use rung_control_plane::queries::own_files;
 use rung_control_plane::state::InstanceRecord;
 use rung_host::cluster::protocol::service;
 use rung_proto::{Failure, InstanceId, NodeId, encoding};
-use rung_transport::{IncomingCall, Lane};
+use rung_transport::IncomingCall;
 use rung_web::retained::handover::{Inheritance, OnConflict};
 use rung_web::{Predecessors, StartContext};
 
@@ -99,9 +99,11 @@ fn is_served(result: PageResult) -> bool {
 /// `None` if the instance or its node is gone.
 async fn request_page(role: &WebRole, node: NodeId, id: InstanceId) -> Option<PageResult> {
     if node != role.host.id {
-        let (body, timeout) = (Bytes::from(encoding::encode(&id)), rung_web::health::TIMEOUT * 2);
-        let call = role.host.mesh.call(node, Lane::Calls, service::INSTANCE_PAGE, body, timeout);
-        return encoding::decode(&call.await.ok()?).ok()?;
+        return role
+            .host
+            .ask(node, service::INSTANCE_PAGE, &id, rung_web::health::TIMEOUT * 2)
+            .await
+            .ok()?;
     }
     let state = role.host.control.state();
     let instance = state.instances.get(&id)?;

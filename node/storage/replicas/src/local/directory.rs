@@ -38,14 +38,8 @@ impl Storage {
     /// Tells where the stores are, if that has changed.
     pub(crate) fn publish_directories(&self, state: &State, view: &View) {
         for kind in StoreKind::EMBEDDED {
-            let directory = self.look_up(kind, state, view);
-            self.directories.of(kind).send_if_modified(|known| {
-                let differs = **known != directory;
-                if differs {
-                    *known = Arc::new(directory);
-                }
-                differs
-            });
+            let directory = Arc::new(self.look_up(kind, state, view));
+            rung_runtime::set_if_different(self.directories.of(kind), directory);
         }
     }
 

@@ -142,11 +142,7 @@ impl Storage {
 
     /// Adds replicas that the caller manages to this node's soft state and failure detection.
     pub fn report_external(&self, replicas: Vec<CopyStatus>) {
-        self.external.send_if_modified(|known| {
-            let differs = *known != replicas;
-            *known = replicas;
-            differs
-        });
+        rung_runtime::set_if_different(&self.external, replicas);
     }
 
     pub(crate) fn external(&self) -> Vec<CopyStatus> {

@@ -161,29 +161,12 @@ fn copy_status(
     let record = &copy.record;
     let follower = if is_witness { CopyKind::Witness } else { CopyKind::Replica };
     let mut told = CopyStatus {
-        database: record.database.clone(),
-        shard: record.shard,
-        group: record.group,
         kind: follower,
-        state: CopyState::Stopped,
-        generation: record.generation,
-        epoch: 0,
-        sequence: 0,
-        lag_ms: None,
-        voters: Vec::new(),
-        learners: Vec::new(),
-        problem: None,
-        snapshot_bytes: 0,
         last: consensus
             .last_entry(record.group)
             .map(|last| LogPlace { term: last.term, index: last.index }),
         sealed: copy.sealed,
-        archive: None,
-        scrub: None,
-        abstains: false,
-        is_unfit: false,
-        blocker: None,
-        is_changing: false,
+        ..CopyStatus::stopped(&record.database, record.shard, record.group, record.generation)
     };
     if let Some(sealed) = &copy.sealed {
         (told.epoch, told.sequence) = (sealed.committed.epoch, sealed.committed.sequence);

@@ -86,27 +86,11 @@ mod tests {
         for (node, epoch) in voters.into_iter().zip(terms) {
             let mut soft = NodeSoftState::new(node, Incarnation(1));
             soft.databases.push(CopyStatus {
-                database: "shop".to_owned(),
-                shard: 0,
-                group: GroupId(7),
                 kind: if node == voters[0] { CopyKind::Primary } else { CopyKind::Replica },
                 state: CopyState::Serving,
-                generation: 1,
                 epoch,
-                sequence: 0,
-                lag_ms: None,
                 voters: voters.to_vec(),
-                learners: Vec::new(),
-                problem: None,
-                snapshot_bytes: 0,
-                last: None,
-                sealed: None,
-                archive: None,
-                scrub: None,
-                abstains: false,
-                is_unfit: false,
-                blocker: None,
-                is_changing: false,
+                ..CopyStatus::stopped("shop", 0, GroupId(7), 1)
             });
             view.soft.insert(node, soft.into());
             view.members.insert(node, Liveness { state: NodeState::Alive, since_ms: 0 });

@@ -3,6 +3,7 @@
 use super::Analyzer;
 use super::expression::{Expression, Form, Lifted, quoted_string, value_literal};
 use super::plan::LiftedValue;
+pub(crate) use crate::pg_type::cannot_convert;
 use crate::values::decode_text;
 use crate::{PgType, SqlError, SqlState, TypeUse};
 
@@ -360,13 +361,6 @@ fn is_foldable(text: &str, from: &PgType, to: &PgType) -> bool {
         PgType::Int4 => text.parse::<i32>().is_ok(),
         _ => number(from) && number(to) && can_convert(from, to, Conversion::Implicit),
     }
-}
-
-pub(crate) fn cannot_convert(from: &PgType, to: &PgType) -> SqlError {
-    SqlError::new(
-        SqlState::CANNOT_COERCE,
-        format!("cannot cast type {} to {}", from.name(), to.name()),
-    )
 }
 
 fn type_literal(base: &PgType) -> String {

@@ -2,6 +2,7 @@
 
 use rusqlite::types::Value;
 
+pub(crate) use crate::parse::names::quote as quoted;
 use crate::statement::LiteralKind;
 use crate::{PgType, TypeUse};
 
@@ -112,20 +113,6 @@ pub(crate) fn is_volatile(sql: &str) -> bool {
     let others = ["random", "now('clock')", "set_config", "advisory"];
     let mut calls = sql.split("rung_").skip(1);
     calls.any(|call| sequences.iter().chain(&others).any(|name| call.starts_with(name)))
-}
-
-/// A name as SQLite reads it.
-pub(crate) fn quoted(name: &str) -> String {
-    let mut text = String::with_capacity(name.len() + 2);
-    text.push('"');
-    for character in name.chars() {
-        if character == '"' {
-            text.push('"');
-        }
-        text.push(character);
-    }
-    text.push('"');
-    text
 }
 
 pub(crate) fn quoted_string(text: &str) -> String {

@@ -12,6 +12,7 @@ use super::scope::{
     Place, Relations, Scope, ScopeColumn, ScopeRelation, VisibleColumn, name_parts,
 };
 use super::select::named_item;
+use crate::catalog::missing_column;
 use crate::{Column, ConstraintKind, PgType, Relation, SqlError, SqlState, TypeUse};
 
 /// Rows of one INSERT for which the values of keys are kept.
@@ -201,12 +202,11 @@ pub(super) fn is_row_number(relation: &Relation, column: &Column) -> bool {
 
 /// A column by its name.
 pub(super) fn column_named<'r>(relation: &'r Relation, name: &str) -> Result<&'r Column, SqlError> {
-    relation.columns.iter().find(|column| column.name == name).ok_or_else(|| {
-        SqlError::new(
-            SqlState::UNDEFINED_COLUMN,
-            format!("column \"{name}\" of relation \"{}\" does not exist", relation.name),
-        )
-    })
+    relation
+        .columns
+        .iter()
+        .find(|column| column.name == name)
+        .ok_or_else(|| missing_column(name, &relation.name))
 }
 
 /// Refuses to give a value to a column that has its own.

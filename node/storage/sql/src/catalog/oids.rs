@@ -3,6 +3,7 @@
 use rusqlite::types::Value;
 
 use super::system_relations;
+use crate::catalog::missing_relation;
 use crate::parse::parse_type;
 use crate::parse::types::type_use;
 use crate::values::array::ArrayValue;
@@ -77,9 +78,7 @@ pub(crate) fn relation_oid(catalog: &Catalog, name: &str) -> Result<u32, SqlErro
     if let Ok(oid) = name.trim().parse::<u32>() {
         return Ok(oid);
     }
-    find_relation(catalog, name)?.ok_or_else(|| {
-        SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
-    })
+    find_relation(catalog, name)?.ok_or_else(|| missing_relation(name))
 }
 
 /// Replaces the names that decoding has left in an OID alias, or in an array of them, by OIDs.

@@ -3,6 +3,7 @@
 use rusqlite::types::ValueRef;
 
 use super::shard_key::{ShardKey, slot_of_values};
+use crate::catalog::missing_relation;
 use crate::{
     Catalog, Column, Constraint, ConstraintKind, Context, Index, PgType, Relation, SqlError,
     SqlState,
@@ -76,9 +77,7 @@ pub fn slot_of_key(
     key: &str,
     context: &Context,
 ) -> Result<u16, SqlError> {
-    let relation = catalog.relation(table).ok_or_else(|| {
-        SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"))
-    })?;
+    let relation = catalog.relation(table).ok_or_else(|| missing_relation(table))?;
     let columns = key_of(relation).ok_or_else(|| {
         let what = format!("\"{table}\" is not sharded by a key");
         SqlError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, what)

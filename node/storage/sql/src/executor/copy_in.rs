@@ -6,6 +6,7 @@ use super::copy_records::Records;
 use super::copy_split::KeyFields;
 use super::{Executor, ShardHook, errors};
 use crate::analyze::{Plan, quoted};
+use crate::catalog::missing_relation;
 use crate::catalog::oids::resolve_names;
 use crate::context::Context;
 use crate::result::Complete;
@@ -61,9 +62,7 @@ impl Executor {
         };
         let catalog = self.catalog()?;
         super::refuse_if_moved(&catalog)?;
-        let relation = catalog.relations.get(table).ok_or_else(|| {
-            SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"))
-        })?;
+        let relation = catalog.relations.get(table).ok_or_else(|| missing_relation(table))?;
         let records = Records::new(command, relation, columns)?;
         let schema =
             schema.as_ref().map_or_else(String::new, |schema| format!("{}.", quoted(schema)));

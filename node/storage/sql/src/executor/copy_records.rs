@@ -3,6 +3,7 @@
 use rusqlite::types::Value;
 
 use super::copy_text::{Field, Splitter, csv_fields, text_fields};
+use crate::catalog::missing_column;
 use crate::context::Context;
 use crate::statement::{CopyCommand, CopyFormat, CopyHeader};
 use crate::values::{decode_binary, decode_text};
@@ -55,12 +56,7 @@ impl Records {
         let table = &relation.name;
         let mut types = Vec::with_capacity(names.len());
         for name in &names {
-            let column = relation.column(name).ok_or_else(|| {
-                SqlError::new(
-                    SqlState::UNDEFINED_COLUMN,
-                    format!("column \"{name}\" of relation \"{table}\" does not exist"),
-                )
-            })?;
+            let column = relation.column(name).ok_or_else(|| missing_column(name, table))?;
             types.push(column.data_type.clone());
         }
         let header = match (command.format, command.header) {

@@ -6,6 +6,7 @@
 use rusqlite::types::{Value, ValueRef};
 
 use super::call::{Call, Function, Manner, Outcome};
+use crate::pg_type::cannot_convert as no_cast;
 use crate::values::array::ArrayValue;
 use crate::values::calendar::{self, MICROS_PER_DAY};
 use crate::values::datetime_input::InputContext;
@@ -135,13 +136,6 @@ pub(crate) fn convert(
         },
         _ => Err(no_cast(from, to)),
     }
-}
-
-fn no_cast(from: &PgType, to: &PgType) -> SqlError {
-    SqlError::new(
-        SqlState::CANNOT_COERCE,
-        format!("cannot cast type {} to {}", from.name(), to.name()),
-    )
 }
 
 /// What a cast to text gives: booleans are words there.

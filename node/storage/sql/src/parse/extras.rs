@@ -203,7 +203,7 @@ fn end_of_condition(tokens: &[TokenWithSpan], start: usize) -> Option<usize> {
     (start..tokens.len()).find(does)
 }
 
-fn split_at_commas(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
+pub(super) fn split_at_commas(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
     let mut depth = 0usize;
     tokens
         .split(|token| {

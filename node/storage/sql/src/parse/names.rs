@@ -2,6 +2,7 @@
 
 use sqlparser::ast::{Ident, ObjectName};
 
+pub(crate) use crate::values::decode::cut;
 use crate::{SqlError, SqlState};
 
 /// Bytes of a name; longer ones are cut, as in PostgreSQL.
@@ -56,17 +57,9 @@ pub(crate) fn parts(name: &ObjectName) -> Result<Vec<String>, SqlError> {
         .ok_or_else(|| SqlError::new(SqlState::SYNTAX_ERROR, format!("improper name: {name}")))
 }
 
-pub(crate) fn cut(name: &str, bytes: usize) -> &str {
-    let mut end = bytes.min(name.len());
-    while !name.is_char_boundary(end) {
-        end -= 1;
-    }
-    &name[..end]
-}
-
 /// A name in double quotes, for SQLite and where PostgreSQL needs them.
 pub(crate) fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+    ["\"", &name.replace('"', "\"\""), "\""].concat()
 }
 
 /// A name as PostgreSQL prints it: quoted only if it must be.

@@ -3,6 +3,7 @@
 use sqlparser::tokenizer::Token;
 
 use super::commands::transaction_modes;
+use super::extras::split_at_commas;
 use super::tokens::Tokens;
 use crate::statement::{Discard, FetchDirection, SessionCommand, Statement};
 use crate::{PgType, SqlError};
@@ -217,22 +218,6 @@ fn prepare(tokens: &mut Tokens<'_>) -> Result<SessionCommand, SqlError> {
 
 fn named_type(text: &str) -> Result<PgType, SqlError> {
     Ok(super::types::type_use(&super::parse_type(text)?)?.base)
-}
-
-fn split_at_commas(
-    tokens: &[sqlparser::tokenizer::TokenWithSpan],
-) -> Vec<&[sqlparser::tokenizer::TokenWithSpan]> {
-    let mut depth = 0usize;
-    tokens
-        .split(|token| {
-            match token.token {
-                Token::LParen => depth += 1,
-                Token::RParen => depth = depth.saturating_sub(1),
-                _ => {}
-            }
-            depth == 0 && token.token == Token::Comma
-        })
-        .collect()
 }
 
 fn execute(tokens: &mut Tokens<'_>) -> Result<SessionCommand, SqlError> {

@@ -8,6 +8,7 @@ use sqlparser::ast::{Expr, ObjectName};
 
 use super::sequences::Options;
 use super::{names, translate};
+pub(super) use crate::catalog::{missing_column, missing_relation};
 use crate::{
     Catalog, Context, Relation, RelationKind, Sequence, SqlError, SqlState, TypeUse, catalog_store,
 };
@@ -92,15 +93,4 @@ impl<'a> Change<'a> {
     pub fn is_taken(&self, name: &str) -> bool {
         names::taken(&self.after, name).is_some()
     }
-}
-
-pub(super) fn missing_relation(name: &str) -> SqlError {
-    SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))
-}
-
-pub(super) fn missing_column(column: &str, table: &str) -> SqlError {
-    SqlError::new(
-        SqlState::UNDEFINED_COLUMN,
-        format!("column \"{column}\" of relation \"{table}\" does not exist"),
-    )
 }

@@ -9,6 +9,7 @@ use super::oid_names::name_of_oid;
 use super::{System, definitions, privileges, qualified, relations, types};
 use crate::catalog::oids::{find_relation, map_array, name_parts, relation_oid, resolve_names};
 use crate::catalog::split_key;
+use crate::catalog::{missing_column, missing_relation};
 use crate::functions::raise;
 use crate::parse::names::quote_if_needed;
 use crate::{Catalog, PgType, RelationKind, SqlError, SqlState, modifier_text};
@@ -194,15 +195,12 @@ fn serial_sequence(call: &Call<'_>, system: &System) -> Outcome {
     };
     let catalog = system.catalog();
     let oid = find_relation(&catalog, table)?;
-    let relation = catalog.relations.values().find(|r| Some(r.oid) == oid).ok_or_else(|| {
-        SqlError::new(SqlState::UNDEFINED_TABLE, format!("relation \"{table}\" does not exist"))
-    })?;
-    let column = relation.column(column).ok_or_else(|| {
-        SqlError::new(
-            SqlState::UNDEFINED_COLUMN,
-            format!("column \"{column}\" of relation \"{}\" does not exist", relation.name),
-        )
-    })?;
+    let relation = catalog
+        .relations
+        .values()
+        .find(|r| Some(r.oid) == oid)
+        .ok_or_else(|| missing_relation(table))?;
+    let column = relation.column(column).ok_or_else(|| missing_column(column, &relation.name))?;
     let owner = (relation.name.clone(), column.name.clone());
     let mut sequences = catalog.sequences.values();
     let owned = sequences.find(|sequence| sequence.owned_by.as_ref() == Some(&owner));
@@ -406,10 +404,7 @@ fn has_privilege(call: &Call<'_>, system: &System) -> Outcome {
         (Some(name), _) => match find_relation(&catalog, name)? {
             Some(oid) => i64::from(oid),
             None => {
-                return Err(SqlError::new(
-                    SqlState::UNDEFINED_TABLE,
-                    format!("relation \"{name}\" does not exist"),
-                ));
+                return Err(missing_relation(name));
             }
         },
         (None, Some(oid)) => oid,

@@ -119,11 +119,7 @@ fn anonymous() -> SqlError {
 
 /// At most so many bytes, without cutting a character.
 pub(crate) fn cut(text: &str, bytes: usize) -> &str {
-    let mut end = bytes.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(bytes)]
 }
 
 fn invalid_syntax(type_name: &str, text: &str) -> SqlError {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{DatabaseRole, Finding, RoleAccess, Severity};
 use rung_control_plane::queries::databases::postgres::upgrade::group;
@@ -12,8 +11,7 @@ use rung_control_plane::state::logins::check_import;
 use rung_host::cluster::protocol::{LeaderRequest, service};
 use rung_host::{Host, finding};
 use rung_postgres::{Home, Problem, privileges, roles};
-use rung_proto::{Code, Failure, encoding};
-use rung_transport::Lane;
+use rung_proto::{Code, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -122,9 +120,8 @@ async fn report(replicas: &Replicas, database: &str) -> Result<Report, Failure> 
     if node == host.id {
         return timeout(TIMEOUT, Box::pin(here(replicas, database))).await.map_err(unreadable)?;
     }
-    let body = Bytes::from(encoding::encode(&Request { roles_of: database.to_owned() }));
-    let response = host.mesh.call(node, Lane::Calls, service::POSTGRES, body, TIMEOUT).await;
-    encoding::decode(&response.map_err(unreadable)?).map_err(unreadable)?
+    let request = Request { roles_of: database.to_owned() };
+    host.ask(node, service::POSTGRES, &request, TIMEOUT).await.map_err(unreadable)?
 }
 
 impl Report {

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{PostgresStatement, SqlSession};
 use rung_db_wire::statistics::normal_form;
 use rung_host::cluster::protocol::service;
 use rung_postgres::{Home, top_statements};
-use rung_proto::{NodeId, encoding};
-use rung_transport::Lane;
+use rung_proto::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -98,7 +96,5 @@ async fn request(
     node: NodeId,
     limit: usize,
 ) -> Option<Vec<PostgresStatement>> {
-    let body = Bytes::from(encoding::encode(&Request { statements: limit }));
-    let response = replicas.host.mesh.call(node, Lane::Calls, service::POSTGRES, body, CALL).await;
-    encoding::decode(&response.ok()?).ok()
+    replicas.host.ask(node, service::POSTGRES, &Request { statements: limit }, CALL).await.ok()
 }

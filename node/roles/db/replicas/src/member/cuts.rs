@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rung_backup::UPLOAD_INTERVAL;
 use rung_host::cluster::protocol::service;
 use rung_postgres::{Cut, Home, OffsiteError, PositionProbe, Problem, ShardPoint, UploadStatus};
-use rung_proto::{GroupId, encoding};
+use rung_proto::GroupId;
 use rung_repository::Repository;
-use rung_transport::Lane;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -158,10 +156,8 @@ impl Cutter {
             Action::Position => QUERY_TIMEOUT,
             Action::Upload(_) => UPLOAD_TIMEOUT,
         };
-        let body = Bytes::from(encoding::encode(&request));
-        let body = host.mesh.call(node, Lane::Calls, service::POSTGRES, body, wait).await;
-        let body = body.map_err(Problem::interrupted)?;
-        let Response(result) = encoding::decode(&body).map_err(Problem::interrupted)?;
+        let response = host.ask(node, service::POSTGRES, &request, wait).await;
+        let Response(result) = response.map_err(Problem::interrupted)?;
         result.map_err(Problem::interrupted)
     }
 }

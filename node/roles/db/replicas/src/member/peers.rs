@@ -14,7 +14,7 @@ use rung_postgres::{
 };
 use rung_postgres_proxy::server_header;
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
-use rung_transport::{CallRefusal, Lane, Traffic};
+use rung_transport::{CallRefusal, Traffic};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -112,11 +112,8 @@ impl Group for Peers {
                 return self.member.answer(question).await;
             }
             let request = Request { group: self.member.group.id(), question };
-            let body = Bytes::from(encoding::encode(&request));
-            let call =
-                self.host.mesh.call(node, Lane::Calls, service::POSTGRES, body, REQUEST_TIMEOUT);
-            let body = call.await.map_err(RequestError::no_response)?;
-            let Response(result) = encoding::decode(&body).map_err(RequestError::no_response)?;
+            let response = self.host.ask(node, service::POSTGRES, &request, REQUEST_TIMEOUT).await;
+            let Response(result) = response.map_err(RequestError::no_response)?;
             result.map_err(|error| Problem::interrupted(error).into())
         })
     }

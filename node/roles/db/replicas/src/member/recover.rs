@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use rung_api::soft::{CopyKind, CopyPosition, CopyState, CopyStatus, LogPlace, SealedCopy};
+use rung_api::soft::{CopyPosition, CopyStatus, LogPlace, SealedCopy};
 use rung_consensus::Consensus;
 use rung_control_plane::state::{DatabaseRecord, RecoveryRecord, ShardRecord};
 use rung_postgres::{Acceptance, Answer, Entry, Ledger, Place, Question};
@@ -172,26 +172,11 @@ pub fn status(
     let last = LogPlace { term: timeline.into(), index: position };
     let generation = accepted.generation;
     Some(CopyStatus {
-        database: database.to_owned(),
-        shard: number,
-        group: shard.group,
-        kind: CopyKind::Replica,
-        state: CopyState::Stopped,
-        generation: shard.generation,
         epoch,
         sequence: position,
-        lag_ms: None,
-        voters: Vec::new(),
-        learners: Vec::new(),
         problem: Some(format!("generation {generation} of the database has begun")),
-        snapshot_bytes: 0,
         last: Some(last),
         sealed: Some(SealedCopy { generation, last, end, committed: end }),
-        archive: None,
-        scrub: None,
-        abstains: false,
-        is_unfit: false,
-        blocker: None,
-        is_changing: false,
+        ..CopyStatus::stopped(database, number, shard.group, shard.generation)
     })
 }

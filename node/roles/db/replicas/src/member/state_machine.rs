@@ -6,9 +6,8 @@ use bytes::Bytes;
 use rung_consensus::{Committed, SnapshotSource, StateMachine};
 use rung_postgres::{Entry, Ledger};
 use rung_proto::encoding;
+use rung_runtime::set_if_different;
 use tokio::sync::watch;
-
-use crate::member::set_if_different;
 
 /// Larger than any ledger.
 const MAX_SNAPSHOT_BYTES: u64 = 1 << 20;

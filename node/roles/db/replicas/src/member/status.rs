@@ -10,11 +10,12 @@ use rung_control_plane::{State, View};
 use rung_postgres::{Defect, Doing};
 use rung_postgres_proxy::{PostgresPlace, ReadTargets};
 use rung_proto::{GroupId, NodeId};
+use rung_runtime::set_if_different;
 use rung_storage::supervisor::Observed;
 
+use crate::member::Member;
 use crate::member::handle::{Replicas, replica_name, shards};
 use crate::member::recover;
-use crate::member::{Member, set_if_different};
 
 /// Returns a view that includes the update.
 pub fn publish(replicas: &Replicas) -> Observed {
@@ -95,12 +96,8 @@ fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> 
     let term = member.term();
     let last = term.as_ref().filter(|_| member.files.borrow().is_complete);
     Some(CopyStatus {
-        database: database.to_owned(),
-        shard: number,
-        group: member.group.id(),
         kind,
         state,
-        generation,
         epoch: term.as_ref().map_or(0, |term| term.number),
         sequence: report.position,
         lag_ms: (kind == CopyKind::Primary).then_some(0),
@@ -110,12 +107,12 @@ fn status(database: &str, number: u32, shard: &ShardRecord, member: &Member) -> 
         blocker: report.blocker,
         is_changing: raft.changing,
         problem: report.problem.or(report.defect.map(|it| it.to_string())),
-        snapshot_bytes: 0,
+
         last: last.map(|it| LogPlace { term: it.timeline.into(), index: report.position }),
-        sealed: None,
+
         archive: member.archive.borrow().clone(),
-        scrub: None,
         abstains,
+        ..CopyStatus::stopped(database, number, member.group.id(), generation)
     })
 }
 

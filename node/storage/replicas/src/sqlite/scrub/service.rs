@@ -9,7 +9,7 @@ use rung_host::cluster::protocol::service;
 use rung_host::machine::clock::now_ms;
 use rung_proto::{Code, Failure, GroupId, NodeId, encoding};
 use rung_shard::{Cancel, CopyState, ReadLevel, ScrubPart, Shard};
-use rung_transport::{CallRefusal, IncomingCall, Lane};
+use rung_transport::{CallRefusal, IncomingCall};
 use serde::{Deserialize, Serialize};
 
 use super::judge::Found;
@@ -84,15 +84,9 @@ pub async fn ask(
     request: &ScrubRequest,
     deadline: Duration,
 ) -> Result<ScrubReply, Failure> {
-    let body = Bytes::from(encoding::encode(request));
-    let answer =
-        storage.host.mesh.call(to, Lane::Calls, service::DATABASE_SCRUB, body, deadline).await;
-    let answer = answer.map_err(|error| {
+    storage.host.ask(to, service::DATABASE_SCRUB, request, deadline).await.map_err(|error| {
         Failure::new(Code::Unreachable, "the node did not respond to a scrub request")
             .because(error)
-    })?;
-    encoding::decode(&answer).map_err(|error| {
-        Failure::new(Code::Internal, "a scrub response cannot be decoded").because(error)
     })
 }
 

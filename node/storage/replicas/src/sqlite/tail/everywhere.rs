@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use rung_api::{Tail, TailPage, TailReplayed};
 use rung_host::cluster::protocol::service;
-use rung_proto::{Code, Failure, NodeId, encoding};
-use rung_transport::Lane;
+use rung_proto::{Code, Failure, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{DIRECTORY, list, page, replay};
@@ -109,14 +107,8 @@ pub async fn show(storage: &Storage, database: &str, file: &str) -> Result<TailP
 }
 
 async fn ask(storage: &Storage, other: NodeId, question: Question) -> Option<Answer> {
-    let body = Bytes::from(encoding::encode(&question));
-    match storage.host.mesh.call(other, Lane::Calls, service::TAILS, body, ASK).await {
-        Ok(answer) => encoding::decode(&answer).ok(),
-        Err(error) => {
-            tracing::debug!(%other, %error, "a node did not report its tail files");
-            None
-        }
-    }
+    let log = |error: &_| tracing::debug!(%other, %error, "a node did not report its tail files");
+    storage.host.ask(other, service::TAILS, &question, ASK).await.inspect_err(log).ok()
 }
 
 /// Replays a tail that is on this node's machine; the primary must be here as well.
