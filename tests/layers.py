@@ -30,7 +30,7 @@ CONTROL_PLANE = ROOT / "node/cluster/control-plane/src"
 MODULES = ["state", "apply", "queries", "decisions", "plans", "reconcile"]
 POSTGRES = ROOT / "node/roles/db/postgres/src"
 # The same for PostgreSQL. The crate's root defines the first two names.
-POSTGRES_PARTS = ["Problem", "SUPERUSER", "server", "failover", "backup", "citus"]
+POSTGRES_PARTS = ["Problem", "SUPERUSER", "problem", "server", "failover", "backup", "citus"]
 DATABASE = "node/roles/db"
 # The same for the proxy and the embedded engine, whose other modules count as part of `backend`.
 PROXY_LAYERS = ["protocol", "routing"]
@@ -60,6 +60,25 @@ KEYSPACE_LAYERS = {
 }
 # The same for the load balancer. A request passes from `accept` down to `forward`.
 LB_LAYERS = ["protocol", "config", "client", "state", "request", "forward", "admit", "route", "accept", "balancer"]
+# The same for the replicas of stores.
+REPLICA_LAYERS = {
+    "node/storage/replicas": ["supervisor", "local", "backup", "sqlite", "embedded", "report"],
+    f"{DATABASE}/replicas": ["member", "inspect", "copies", "procedures"],
+}
+# The same for the SQL engine, with the modules of each layer.
+SQL_LAYERS = [
+    ["values", "pg_type", "collations", "context", "settings", "tape", "advisory", "result", "walk", "print"],
+    ["parse", "statement"],
+    ["catalog", "catalog_store", "statistics"],
+    ["functions", "signature"],
+    ["analyze", "row_locks"],
+    ["schema", "system"],
+    ["executor"],
+    ["sharding", "mirror", "script"],
+]
+# The same for the stages of a commit. All use `core`, which holds their state, and add to `shard`.
+SHARD_SHARED = ["config", "error", "status", "token", "cancel", "turn", "core", "shard", "directory"]
+SHARD_STAGES = ["capture", "read", "execute", "replicate", "apply"]
 # Only these files may depend on a format that no running cluster has.
 OLD_FORMAT_READERS = {
     # What the entries of old control logs do.
@@ -178,6 +197,23 @@ def upward_calls(modules, layers=MODULES):
                 call = rf"\.{method}(\(|::<)|\b({owner}|Self)::{method}\b"
                 if owner in types and re.search(call, code[index]):
                     yield f"{name} calls {owner}::{method}"
+
+
+def root_exports(source):
+    """For each name that a crate's root imports, the module or crate that it comes from."""
+    uses = re.findall(r"\buse (\w+)::(.*?);", production_code((source / "lib.rs").read_text()), re.DOTALL)
+    return {name: origin for origin, names in uses for name in re.findall(r"\w+", names)}
+
+
+def upward_imports_of_groups(source, groups):
+    """Like `upward_imports`, for layers of several modules that also use the root's exports."""
+    modules, exports = tuple(crate_modules(source)), root_exports(source)
+    own = {name for group in groups for name in group}
+    for module, code in modules:
+        index = next(index for index, group in enumerate(groups) if module[0] in group)
+        higher = {name for group in groups[index + 1 :] for name in group}
+        names = own | {name for name, origin in exports.items() if origin not in higher}
+        yield from upward_imports(module, code, [*(names - higher - {module[0]}), module[0]])
 
 
 def old_format_gates(code, oldest_live):
@@ -368,6 +404,49 @@ class Database(unittest.TestCase):
         for module, code in modules:
             path = ("backend", *module[1:]) if module[0] in others else module
             self.assertEqual(list(upward_imports(path, code, [*others, *EMBEDDED_LAYERS])), [], module)
+
+
+class Replicas(unittest.TestCase):
+    def test_every_module_is_in_a_layer_and_imports_and_calls_point_down(self):
+        for crate, layers in REPLICA_LAYERS.items():
+            with self.subTest(crate):
+                modules = tuple(crate_modules(ROOT / crate / "src"))
+                self.assertEqual({module[0] for module, _ in modules}, set(layers))
+                imports = [it for pair in modules for it in upward_imports(*pair, layers)]
+                self.assertEqual(imports + list(upward_calls(modules, layers)), [])
+
+
+class Sql(unittest.TestCase):
+    source = ROOT / "node/storage/sql/src"
+
+    def test_every_module_is_in_a_layer(self):
+        found = {module[0] for module, _ in crate_modules(self.source)}
+        self.assertEqual(found, {name for layer in SQL_LAYERS for name in layer})
+
+    def test_imports_point_down(self):
+        self.assertEqual(list(upward_imports_of_groups(self.source, SQL_LAYERS)), [])
+
+    def test_the_executor_calls_sharding_and_the_mirror_only_through_their_hooks(self):
+        layer = {"executor": "executor"} | dict.fromkeys(SQL_LAYERS[-1], "top")
+        modules = [((layer[top], *rest), code) for (top, *rest), code in crate_modules(self.source) if top in layer]
+        self.assertEqual(list(upward_calls(modules, ["executor", "top"])), [])
+
+    def test_an_import_through_the_root_is_caught(self):
+        *lower, executor, top = SQL_LAYERS
+        self.assertIn("mirror uses crate::Executor", set(upward_imports_of_groups(self.source, [*lower, top, executor])))
+
+
+class Shard(unittest.TestCase):
+    modules = tuple(crate_modules(ROOT / "node/storage/shard/src"))
+
+    def test_every_module_is_shared_or_in_a_stage(self):
+        self.assertEqual({module[0] for module, _ in self.modules}, {*SHARD_SHARED, *SHARD_STAGES})
+
+    def test_the_imports_of_the_stages_point_down(self):
+        stages = [pair for pair in self.modules if pair[0][0] in SHARD_STAGES]
+        imports = [it for pair in stages for it in upward_imports(*pair, SHARD_SHARED + SHARD_STAGES)]
+        # A commit hands the clients that wait for it to the next stage.
+        self.assertEqual(imports, ["capture::outbox uses crate::execute::desk::Waiting"])
 
 
 class Postgres(unittest.TestCase):

@@ -9,7 +9,7 @@
 //! Whoever executes something on a shard finds it by the [`Directory`]: the copy here, and
 //! the node that has the primary. What this node says of its copies is in its soft state.
 //!
-//! The actor `storage` (`manager.rs`) supervises a `replica:NAME` for each replica (`replica.rs`).
+//! The actor `storage` supervises a `replica:NAME` for each replica. `DESIGN.md` has the layers.
 //!
 //! This crate serves no clients, and does not decide where copies belong.
 

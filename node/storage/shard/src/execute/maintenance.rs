@@ -9,9 +9,12 @@ use std::time::{Duration, Instant};
 use rung_sql::{Executor, SqlError};
 use tokio::sync::oneshot;
 
+use crate::cancel::Cancel;
+use crate::error::ShardError;
+use crate::execute::job::Verdict;
 use crate::execute::job::{self, Boxed, Job, JobKind, Write, Written};
+use crate::shard::Shard;
 use crate::shard::unboxed;
-use crate::{Cancel, Shard, ShardError, Verdict};
 
 /// The first format whose leaders give read grants.
 const READ_GRANTS_FORMAT: u32 = 22;
