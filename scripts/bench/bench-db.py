@@ -194,11 +194,13 @@ def compare(options, title, nodes):
                     label = f"{mode}, {protocol}, {clients} client{'s' if clients > 1 else ''}"
                     direct, ours, *pooled = by_turns(options, [left, right, *poolers], arguments, clients)
                     tables[0].row(label, direct, ours)
-                    if "rate" in direct and "rate" in ours:
+                    peers = {"PgBouncer": pooled[0], "direct connection": direct} if pooled else {left.name: direct}
+                    results = {"Rung": ours, **peers}
+                    if all("rate" in it for it in results.values()):
                         load = f"{'PostgreSQL' if options.right == 'rung-postgres' else 'Embedded'} engine, {mode}, {protocol}"
-                        record(f"{load}: per second", {"Rung": ours["rate"], left.name: direct["rate"]})
+                        record(f"{load}: per second", {name: it["rate"] for name, it in results.items()})
                         if protocol == "prepared":
-                            record(f"{load}: CPU µs each", {"Rung": ours["cpu"], left.name: direct["cpu"]}, is_cost=True)
+                            record(f"{load}: CPU µs each", {name: it["cpu"] for name, it in results.items()}, is_cost=True)
                     rows.append((label, pooled, ours))
         for place, pooler in enumerate(poolers):
             tables.append(Table(f"against {pooler.name}", "PgBouncer", right.name))

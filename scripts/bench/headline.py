@@ -26,7 +26,7 @@ TABLES = {
     "request": ["request --seconds 3 --mib 4"],
     "lb": ["lb", "lb --remote --bodies 100B"],
     "crowd": ["crowd crowd --factors 10 --servers gunicorn"],
-    "db": [PGBENCH, f"{PGBENCH} --right rung-postgres"],
+    "db": [PGBENCH, f"{PGBENCH} --right rung-postgres --pgbouncer"],
     "locks": ["db --parts locks --clients 16 --seconds 2"],
     "pool": ["pool --clients 1000 --transactions 6 --reset --parts tpcb-like select-only"],
     "failover": ["failover"],
@@ -46,6 +46,8 @@ README = {
     "PostgreSQL engine, saturated: CPU ms each": "CPU ms per request with SQL, Redis and a queue, at saturation",
     "PostgreSQL engine, only writes: CPU ms each": "CPU ms per write to those stores, 96 clients",
 }
+# These do less than Rung, so they are shown but decide no loss.
+FOR_REFERENCE = {"plain stack", "direct connection"}
 README_MILLION = ["Embedded engine, page: median ms", "Embedded engine, page: p99 ms"]
 
 
@@ -64,7 +66,8 @@ class Row:
 
     def mark(self) -> str:
         sign = -1 if self.is_cost else 1
-        return " (**loss**)" * any(sign * self.values[it] > sign * self.values["Rung"] for it in self.peers())
+        peers = (it for it in self.peers() if it not in FOR_REFERENCE)
+        return " (**loss**)" * any(sign * self.values[it] > sign * self.values["Rung"] for it in peers)
 
 
 def markdown(header: list[str], rows: list[list[str]]) -> str:

@@ -45,13 +45,6 @@ pub fn detect(project: &Project, config: &mut Config) {
              replicated. Run `ctl backup setup`, or move to PostgreSQL with [db].",
         );
     }
-    if matches!(config.web, Some(Web::DocumentRoot(_))) && !config.uploads.is_empty() {
-        config.set("PHP_SANDBOX_UPLOADS", "false");
-        config.note(
-            "Public uploads are served as nginx serves them. If visitors can upload HTML or SVG,\n\
-             set PHP_SANDBOX_UPLOADS to \"true\", so that browsers run no scripts in those files.",
-        );
-    }
     create_subdirectories(project, config);
     create_log_directory(project, config);
 }

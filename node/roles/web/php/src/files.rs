@@ -48,7 +48,10 @@ pub(crate) async fn respond_with_upload(
     let mut response = opened.unwrap_or_else(|_| plain(StatusCode::INTERNAL_SERVER_ERROR));
     if is_sandboxed {
         set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-        set(&mut response, header::CONTENT_SECURITY_POLICY, "sandbox");
+        // Browsers show no sandboxed PDF, and their viewers give it no access to the site.
+        if response.headers().get(header::CONTENT_TYPE).is_none_or(|it| it != "application/pdf") {
+            set(&mut response, header::CONTENT_SECURITY_POLICY, "sandbox");
+        }
         set(&mut response, header::CACHE_CONTROL, "no-cache");
     }
     if !response.status().is_success() {

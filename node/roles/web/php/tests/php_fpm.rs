@@ -367,6 +367,9 @@ fn files_in_a_shared_directory_are_never_executed() {
     assert!(server.expect("/alias/a.jpg", &["-i"], 200, &headers).ends_with(script));
     assert_eq!(server.expect("/media/large.html", &[], 200, &[]).len(), 200_000);
     assert!(!server.expect("/a.txt", &["-i"], 200, &[]).contains("sandbox"));
+    write(dir, "media/a.pdf", "<script></script>");
+    let pdf = ["content-type: application/pdf", "x-content-type-options: nosniff"];
+    assert!(!server.expect("/media/a.pdf", &["-i"], 200, &pdf).contains("sandbox"));
 }
 
 #[test]
