@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::{RwLock, RwLockReadGuard};
+
 use crate::PAGE_BYTES;
 use crate::checksums::{Area, Checksums};
 use crate::disk::NewFile;
@@ -25,6 +27,41 @@ pub struct Landing {
     options: Options,
     /// The number of the next files.
     next: Arc<AtomicU64>,
+    is_open: IsOpen,
+}
+
+/// Whether the store is still open. A transfer can outlast it, and must then leave the directory
+/// alone: the next store gives the same names to its own files.
+#[derive(Clone)]
+struct IsOpen(Arc<RwLock<bool>>);
+
+impl IsOpen {
+    /// The store does not close while the guard lives.
+    fn hold(&self) -> Result<RwLockReadGuard<'_, bool>, PagesError> {
+        // Recursive, because a step that fails drops its files.
+        let guard = self.0.read_recursive();
+        if *guard {
+            Ok(guard)
+        } else {
+            Err(PagesError::Snapshot("its replica was closed".to_owned()))
+        }
+    }
+}
+
+/// The store's own [`Landing`], which ends all transfers when it is dropped.
+pub(crate) struct OwnLanding(Landing);
+
+impl OwnLanding {
+    pub fn new(dir: &Path, options: &Options, number: u64) -> Self {
+        let (next, is_open) = (Arc::new(AtomicU64::new(number + 1)), IsOpen(Arc::new(true.into())));
+        Self(Landing { dir: dir.to_path_buf(), options: options.clone(), next, is_open })
+    }
+}
+
+impl Drop for OwnLanding {
+    fn drop(&mut self) {
+        *self.0.is_open.0.write() = false;
+    }
 }
 
 /// A snapshot that comes: it is written once, to files of its own, as it comes. They are
@@ -53,24 +90,22 @@ struct LandedFiles {
     files: Files,
     dir: PathBuf,
     options: Options,
+    is_open: IsOpen,
     taken: bool,
 }
 
 impl Landing {
-    pub(crate) fn new(dir: &Path, options: &Options, number: u64) -> Landing {
-        let next = Arc::new(AtomicU64::new(number + 1));
-        Landing { dir: dir.to_path_buf(), options: options.clone(), next }
-    }
-
     /// Begins to receive a snapshot.
     ///
     /// # Errors
     /// The disk failed or is full.
     pub fn begin(&self) -> Result<Arrival, PagesError> {
+        let (_open, is_open) = (self.is_open.hold()?, self.is_open.clone());
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (dir, options) = (self.dir.clone(), self.options.clone());
         let spool = Spool::new(dir.clone(), number, options.disk.clone());
-        let files = LandedFiles { files: Files::new(&dir, number), dir, options, taken: false };
+        let files =
+            LandedFiles { files: Files::new(&dir, number), dir, options, is_open, taken: false };
         let failed = files.failed();
         let main = files.options.disk.create(&files.files.main).map_err(&failed)?;
         let checksums = Checksums::open(&files.files, self.options.checksums, &self.options.disk)
@@ -95,6 +130,7 @@ impl Arrival {
     /// full.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), PagesError> {
         let Arrival { decoder, main, spool, first_index, checksums, pages, files } = self;
+        let _open = files.is_open.hold()?;
         let failed = files.failed();
         decoder.push(bytes, &mut |piece| match piece {
             Piece::Header(header) => {
@@ -118,6 +154,8 @@ impl Arrival {
     /// [`PagesError::Snapshot`]: it is not whole. The disk failed or is full.
     pub fn finish(self) -> Result<Landed, PagesError> {
         let Arrival { decoder, main, mut spool, checksums, files, .. } = self;
+        let is_open = files.is_open.clone();
+        let _open = is_open.hold()?;
         let header = decoder.finish()?;
         let (disk, failed) = (&files.options.disk, files.failed());
         spool.pending = header.parts;
@@ -145,7 +183,9 @@ impl LandedFiles {
 
 impl Drop for LandedFiles {
     fn drop(&mut self) {
-        if !self.taken {
+        if !self.taken
+            && let Ok(_open) = self.is_open.hold()
+        {
             // What could not be removed is removed by the next start.
             let remove = || remove_files(&self.dir, self.files.number, &self.options);
             let _ = rung_sched::blocking(remove);
@@ -163,7 +203,7 @@ impl Landed {
 impl PageStore {
     /// Where snapshots for this copy land.
     pub fn landing(&self) -> Landing {
-        self.landing.clone()
+        self.landing.0.clone()
     }
 
     /// Replaces the copy by a snapshot that has landed beside it, durably: when it
@@ -187,7 +227,7 @@ impl PageStore {
     /// [`PagesError::Snapshot`], [`PagesError::DiskFull`]: the copy is as it was. As
     /// [`PageStore::take_over`].
     pub fn restore(&mut self, source: &mut dyn Read) -> Result<(), PagesError> {
-        let mut arrival = self.landing.begin()?;
+        let mut arrival = self.landing.0.begin()?;
         let mut bytes = Vec::new();
         while arrival.needs() > 0 {
             bytes.resize(arrival.needs(), 0);
@@ -240,4 +280,34 @@ fn remove_files(dir: &Path, number: u64, options: &Options) -> Result<(), PagesE
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_that_outlasts_its_store_leaves_the_files_of_the_next_one_alone() {
+        let [source, target] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let open = |dir: &Path| PageStore::open(dir, Options::default()).unwrap();
+        let (source, mut bytes) = (open(source.path()), Vec::new());
+        source.snapshot().unwrap().read_to_end(&mut bytes).unwrap();
+        for finishes in [false, true] {
+            let dir = target.path().join(finishes.to_string());
+            fs::create_dir(&dir).unwrap();
+            let closed = open(&dir);
+            let mut stale = closed.landing().begin().unwrap();
+            stale.write(&bytes).unwrap();
+            drop(closed);
+            let mut store = open(&dir);
+            store.restore(&mut &bytes[..]).unwrap();
+            if finishes {
+                assert!(stale.finish().is_err());
+            } else {
+                drop(stale);
+            }
+            drop(store);
+            assert_eq!(open(&dir).position(), source.position());
+        }
+    }
 }

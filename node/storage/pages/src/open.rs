@@ -11,7 +11,7 @@ use crate::connection;
 use crate::error::PagesError;
 use crate::frozen::Copies;
 use crate::gate::{Gate, State};
-use crate::landing::Landing;
+use crate::landing::OwnLanding;
 use crate::marker::Marker;
 use crate::position::Position;
 use crate::spool::Spool;
@@ -83,7 +83,7 @@ impl PageStore {
             marker,
             retry: None,
             broken: None,
-            landing: Landing::new(dir, &options, marker.file),
+            landing: OwnLanding::new(dir, &options, marker.file),
             copies: Copies::default(),
             options,
         })

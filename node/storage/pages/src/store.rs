@@ -15,7 +15,7 @@ use crate::disk::Disk;
 use crate::error::PagesError;
 use crate::frozen::Copies;
 use crate::gate::{Gate, State};
-use crate::landing::Landing;
+use crate::landing::OwnLanding;
 use crate::marker::Marker;
 use crate::position::Position;
 use crate::snapshot_handle::SnapshotHandle;
@@ -146,7 +146,7 @@ pub struct PageStore {
     /// A blocked checkpoint is tried again then, or when the `-wal` has grown.
     pub(crate) retry: Option<(Instant, u32)>,
     pub(crate) broken: Option<String>,
-    pub(crate) landing: Landing,
+    pub(crate) landing: OwnLanding,
     /// What is copied now.
     pub(crate) copies: Copies,
 }
