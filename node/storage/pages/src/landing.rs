@@ -1,13 +1,14 @@
 //! Replacing a copy by a snapshot, which is written beside the files in use while they
 //! are used.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{ReentrantMutex, ReentrantMutexGuard};
 
 use crate::PAGE_BYTES;
 use crate::checksums::{Area, Checksums};
@@ -33,18 +34,14 @@ pub struct Landing {
 /// Whether the store is still open. A transfer can outlast it, and must then leave the directory
 /// alone: the next store gives the same names to its own files.
 #[derive(Clone)]
-struct IsOpen(Arc<RwLock<bool>>);
+struct IsOpen(Arc<ReentrantMutex<Cell<bool>>>);
 
 impl IsOpen {
     /// The store does not close while the guard lives.
-    fn hold(&self) -> Result<RwLockReadGuard<'_, bool>, PagesError> {
-        // Recursive, because a step that fails drops its files.
-        let guard = self.0.read_recursive();
-        if *guard {
-            Ok(guard)
-        } else {
-            Err(PagesError::Snapshot("its replica was closed".to_owned()))
-        }
+    fn hold(&self) -> Result<ReentrantMutexGuard<'_, Cell<bool>>, PagesError> {
+        // Reentrant, because a step that fails drops its files.
+        let guard = Some(self.0.lock()).filter(|it| it.get());
+        guard.ok_or_else(|| PagesError::Snapshot("its replica was closed".to_owned()))
     }
 }
 
@@ -53,14 +50,15 @@ pub(crate) struct OwnLanding(Landing);
 
 impl OwnLanding {
     pub fn new(dir: &Path, options: &Options, number: u64) -> Self {
-        let (next, is_open) = (Arc::new(AtomicU64::new(number + 1)), IsOpen(Arc::new(true.into())));
+        let next = Arc::new(AtomicU64::new(number + 1));
+        let is_open = IsOpen(Arc::new(ReentrantMutex::new(Cell::new(true))));
         Self(Landing { dir: dir.to_path_buf(), options: options.clone(), next, is_open })
     }
 }
 
 impl Drop for OwnLanding {
     fn drop(&mut self) {
-        *self.0.is_open.0.write() = false;
+        self.0.is_open.0.lock().set(false);
     }
 }
 
