@@ -101,7 +101,7 @@ fn the_new_ctl_operates_a_released_node() {
     with_release(|old| operate(old, &binaries()));
 }
 
-fn with_release(test: impl FnOnce(&Path)) {
+pub fn with_release(test: impl FnOnce(&Path)) {
     let Some(released) = released(LATEST) else { return };
     let old = tempfile::tempdir().unwrap();
     programs(&released, old.path());

@@ -1,6 +1,6 @@
 //! The data of earlier releases, and rolling upgrades.
 
-mod commands;
+pub mod commands;
 mod old_clusters;
 mod released_data;
 mod rolling_upgrade;

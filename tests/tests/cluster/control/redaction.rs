@@ -1,11 +1,14 @@
 //! What each kind of token sees of output that quotes secrets.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use rung_test_support::skipped;
-use rung_tests::cluster::SOON;
+use rung_tests::cluster::{SOON, binaries};
 use rung_tests::{Cluster, eventually, namespaces, run};
+
+use crate::compatibility::commands::with_release;
 
 /// The web process fails to start once `broken` exists.
 const MANIFEST: &str = r#"
@@ -26,17 +29,48 @@ const CURRENT_KEY: &str = "current-97c2e4d0f5";
 // test: slice
 #[test]
 fn a_viewer_reads_no_secrets_and_a_deployer_no_output_of_other_apps() {
+    check(&binaries(), [&*binaries(); 3]);
+}
+
+// test: slice
+#[test]
+fn a_new_node_redacts_the_output_from_a_released_one_for_the_released_ctl() {
+    with_release(|old| check(old, [old, &binaries(), old]));
+}
+
+// test: slice
+#[test]
+fn a_released_node_redacts_the_output_from_a_new_one_for_the_new_ctl() {
+    with_release(|old| check(old, [&binaries(), old, &binaries()]));
+}
+
+/// Founds a cluster with the programs in `first`, and then runs those in the other folders.
+fn check(first: &Path, [voter, server, client]: [&Path; 3]) {
     // Deployers need root.
     if skipped(namespaces::missing()) {
         return;
     }
-    let mut cluster = Cluster::builder().nodes(2).start();
+    let mut cluster = Cluster::empty(Cluster::builder().nodes(2));
+    cluster.install(first);
+    cluster.found();
+    cluster.make_token(1);
+    cluster.join(2);
+    cluster.wait_settled();
     // The node that serves the tokens has to fetch the secrets.
     cluster.ctl(&["role", "add", "n1", "control"]).expect(0);
     cluster.ctl(&["scale", "control", "1"]).expect(0);
+    if voter != first {
+        cluster.stop("n1");
+        cluster.install(voter);
+        cluster.restart("n1");
+        cluster.wait_settled();
+    }
     let address = format!("{}:7443", cluster.ip("n2"));
     cluster.stop("n2");
+    cluster.install(server);
     cluster.spawn("n2", &["--admin", &address]);
+    cluster.wait_settled();
+    cluster.install(client);
     let operation = leak_secrets(&mut cluster);
     let url = cluster.url("n1", "shop");
     let password = url.split([':', '@']).nth(2).unwrap();

@@ -42,8 +42,9 @@ use rung_postgres::{
     ServerSettings, Term, UploadStatus, coordinator,
 };
 use rung_proto::{GroupId, NodeId};
-use rung_runtime::set_if_different;
-use rung_runtime::{Child, Context};
+use rung_runtime::{Child, Context, set_if_different};
+use rung_storage::supervisor::Observed;
+use rung_storage::supervisor::replica::{Reconcile, log_step, take_step};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, spawn_blocking};
@@ -52,8 +53,6 @@ use crate::member::handle::Replicas;
 use crate::member::peers::{Peers, WalSource};
 use crate::member::state_machine::LedgerMachine;
 use crate::member::thread::Thread;
-use rung_storage::supervisor::Observed;
-use rung_storage::supervisor::replica::{Reconcile, log_step, take_step};
 
 /// How long a replica may replay nothing while its primary is ahead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);

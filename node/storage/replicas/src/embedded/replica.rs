@@ -26,8 +26,7 @@ use crate::backup::offsite::ReplicaBackup;
 use crate::embedded::reconcile::{placement, switched};
 use crate::embedded::{activity, group, recover};
 use crate::local::lifecycle::{RETRY_DELAY, STOP_TIMEOUT};
-use crate::local::replicas::shard_of;
-use crate::local::replicas::{LocalReplica, ReplicaRecord, Storage};
+use crate::local::replicas::{LocalReplica, ReplicaRecord, Storage, shard_of};
 use crate::sqlite::{compactor, move_fence, scrub};
 use crate::supervisor::Observed;
 use crate::supervisor::placement::Placement;
@@ -192,7 +191,6 @@ impl EmbeddedReplica {
             return false;
         };
         let timeout = if open.shard.status().reading > 0 { MAX_READ_DRAIN } else { MIN_READ_DRAIN };
-
         self.draining_since.get_or_insert_with(Instant::now).elapsed() < timeout
     }
 

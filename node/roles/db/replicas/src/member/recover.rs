@@ -12,11 +12,11 @@ use rung_control_plane::state::{DatabaseRecord, RecoveryRecord, ShardRecord};
 use rung_postgres::{Acceptance, Answer, Entry, Ledger, Place, Question};
 use rung_proto::{Digest, GroupId, encoding};
 use rung_runtime::Context;
+use rung_storage::supervisor::replica::Reconcile;
 
 use crate::member::error::{ReplicaError, blocking};
 use crate::member::replica::PostgresReplica;
 use crate::member::{Begin, Member};
-use rung_storage::supervisor::replica::Reconcile;
 
 /// Bytes of a Raft log that are read at once.
 const READ_BYTES: usize = 1 << 20;

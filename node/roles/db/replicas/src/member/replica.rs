@@ -12,6 +12,7 @@ use rung_postgres::NewDatabase;
 use rung_proto::GroupId;
 use rung_runtime::Context;
 use rung_storage::Uninterrupted;
+use rung_storage::supervisor::Observed;
 use rung_storage::supervisor::placement::{Facts, Placement, decide, is_removed};
 use rung_storage::supervisor::replica::{Next, Reconcile, Replica, StepError};
 
@@ -20,9 +21,7 @@ use crate::member::claims::Claim;
 use crate::member::error::{ReplicaError, blocking};
 use crate::member::handle::{Replicas, actor_name, replica_name, shards};
 use crate::member::thread::Thread;
-use crate::member::{Begin, Member, OpenReplica, open_group};
-use crate::member::{settings, status};
-use rung_storage::supervisor::Observed;
+use crate::member::{Begin, Member, OpenReplica, open_group, settings, status};
 
 pub struct PostgresReplica {
     pub replicas: Replicas,
