@@ -27,6 +27,8 @@ pub struct Published {
     pub deltas: broadcast::Sender<Arc<Delta>>,
     /// Only where the log is.
     pub secrets: Arc<RwLock<Secrets>>,
+    /// The state that `secrets` belong to. It is older than `state` while the log is replayed.
+    applied: Arc<RwLock<Arc<State>>>,
     /// Set once the log has something that this program does not understand.
     outdated: Arc<AtomicBool>,
     /// Set while the state has entries that the cluster has lost. A voter's state replaces it.
@@ -39,6 +41,7 @@ impl Published {
             state: watch::Sender::new(Arc::new(state)),
             deltas: broadcast::Sender::new(DELTAS),
             secrets: Arc::default(),
+            applied: Arc::default(),
             outdated: Arc::default(),
             has_diverged: Arc::default(),
         }
@@ -55,10 +58,15 @@ impl Published {
         self.state.borrow().clone()
     }
 
-    /// The newest state, and on a voter the secrets as of the same entry.
+    /// The state of this node's replica, and the secrets as of the same entry.
     pub fn with_secrets(&self) -> (Arc<State>, Secrets) {
         let secrets = self.secrets.read();
-        (self.current(), secrets.clone())
+        (self.applied.read().clone(), secrets.clone())
+    }
+
+    /// Whether this node knows of entries that its replica has not applied yet.
+    pub fn is_replica_behind(&self) -> bool {
+        self.current().is_newer_than(&self.applied.read())
     }
 }
 
@@ -84,12 +92,14 @@ impl ControlMachine {
         // The lock is held until the state is published too, so that readers can get a matching pair.
         let mut secrets = self.published.secrets.write();
         secrets.clone_from(&self.machine.secrets);
+        let applied = Arc::new(self.machine.state.clone());
+        *self.published.applied.write() = Arc::clone(&applied);
         // A node that joins the group may already know more by following than
         // the log that it is just being sent; the state never goes back.
         self.published.state.send_if_modified(|state| {
             let newer = self.machine.state.is_newer_than(state);
             if newer {
-                *state = Arc::new(self.machine.state.clone());
+                *state = applied;
             }
             newer
         });
@@ -174,6 +184,19 @@ mod tests {
             assert!(machine.apply(&[entry(2, &unknown), entry(3, &next)]).is_err());
             assert!(machine.published.is_outdated());
             assert_eq!(machine.published.current().index, 1);
+        }
+    }
+
+    #[test]
+    fn secrets_come_with_the_state_of_their_entry_during_a_replay() {
+        let (mut first, next) = machine();
+        first.apply(&[entry(2, &next)]).unwrap();
+        let saved = State::clone(&first.published.current());
+        let mut restarted = ControlMachine::new(Published::new(saved));
+        for (index, is_behind) in [(1, true), (2, false)] {
+            restarted.apply(&[entry(index, &next)]).unwrap();
+            assert_eq!(restarted.published.with_secrets().0.index, index);
+            assert_eq!(restarted.published.is_replica_behind(), is_behind);
         }
     }
 

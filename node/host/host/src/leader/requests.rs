@@ -88,6 +88,10 @@ impl LeaderRequests {
     }
 
     async fn answer(&self, request: LeaderRequest) -> Result<LeaderAnswer, ProposeFailure> {
+        // A restarted node can lead before it has replayed its log, and so with old secrets.
+        if self.control.published().is_replica_behind() {
+            self.barrier().await?;
+        }
         if matches!(
             request,
             LeaderRequest::Change(_)
