@@ -56,6 +56,10 @@ fn check(first: &Path, [voter, server, client]: [&Path; 3]) {
     cluster.make_token(1);
     cluster.join(2);
     cluster.wait_settled();
+    eventually("the nodes have stored the cluster's format", SOON, || {
+        let format = |node| fs::read_to_string(cluster.data(node).join("format")).unwrap();
+        format("n1") == format("n2") && format("n1").trim() != "1"
+    });
     // The node that serves the tokens has to fetch the secrets.
     cluster.ctl(&["role", "add", "n1", "control"]).expect(0);
     cluster.ctl(&["scale", "control", "1"]).expect(0);
@@ -63,13 +67,13 @@ fn check(first: &Path, [voter, server, client]: [&Path; 3]) {
         cluster.stop("n1");
         cluster.install(voter);
         cluster.restart("n1");
-        cluster.wait_settled();
     }
     let address = format!("{}:7443", cluster.ip("n2"));
     cluster.stop("n2");
     cluster.install(server);
     cluster.spawn("n2", &["--admin", &address]);
-    cluster.wait_settled();
+    eventually("n2 responds", SOON, || cluster.status_of("n2").is_some());
+    cluster.wait_joined("n2");
     cluster.install(client);
     let operation = leak_secrets(&mut cluster);
     let url = cluster.url("n1", "shop");
