@@ -180,7 +180,7 @@ fn settled(app: &AppRecord) -> AppRecord {
     let current = app.current;
     app.releases.retain(|number, _| Some(*number) <= current);
     (app.targets, app.cron, app.verifiers, app.staged_env) = Default::default();
-    (app.traffic, app.relocation) = Default::default();
+    (app.traffic, app.relocation, app.rolled_back) = Default::default();
     app.web = app.web_scale.map_or(app.web, |scale| scale.min);
     for worker in app.workers.values_mut() {
         worker.want = worker.scale.map_or(worker.want, |scale| scale.min);

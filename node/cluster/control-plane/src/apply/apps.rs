@@ -42,7 +42,14 @@ impl Attempt<'_> {
                 }
                 processes::begin_rollout(&mut app, *release, self.machine.state.format);
                 self.carry_over(&app, dc, *release);
-                app.targets.insert(dc.clone(), *release);
+                let replaced = app.targets.insert(dc.clone(), *release);
+                if self.machine.state.format >= replay::ROLLED_BACK_FILES
+                    && let Some(number) = replaced.filter(|it| it > release)
+                    && let Some(record) = app.releases.get(&number)
+                    && record.manifest.release_files().is_some()
+                {
+                    app.rolled_back = Some((number, Box::new(record.clone())));
+                }
                 self.put_app(app);
                 Ok(())
             }
@@ -286,13 +293,16 @@ impl Attempt<'_> {
             let Some(oldest) = app.releases.keys().find(unused).copied() else { break };
             app.releases.remove(&oldest);
         }
+        app.rolled_back.take_if(|(old, _)| number.saturating_sub(*old) as usize >= MAX_RELEASES);
         self.put_app(app);
         Ok(())
     }
 
     fn withdraw_file(&mut self, app: &str, name: &str, releases: &[u32]) -> Result<(), Failure> {
         let mut app = self.app(app)?;
-        for (_, release) in app.releases.iter_mut().filter(|it| releases.contains(it.0)) {
+        let rolled_back = app.rolled_back.iter_mut().map(|(number, it)| (&*number, &mut **it));
+        let stored = app.releases.iter_mut().chain(rolled_back);
+        for (_, release) in stored.filter(|it| releases.contains(it.0)) {
             release.withdrawn.insert(name.to_owned());
         }
         self.put_app(app);

@@ -50,6 +50,8 @@ pub(super) const CACHE_SCOPES: u32 = 19;
 const HOMES: u32 = 19;
 /// A project's failed deploy keeps the images that have started.
 pub(super) const STARTED_IMAGES: u32 = 20;
+/// The static files of a rolled-back rollout are retained.
+pub(super) const ROLLED_BACK_FILES: u32 = 22;
 /// A raise leaves the scaling of web processes alone.
 const STABLE_RANGES: u32 = 22;
 

@@ -201,6 +201,10 @@ pub struct AppRecord {
     /// By worker, with an empty name for the web process. Since format 22.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_files: BTreeMap<String, super::OwnFiles>,
+    /// The last release with static files whose rollout was rolled back, and its number. Pages that
+    /// it served still request those files. Since format 22.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rolled_back: Option<(u32, Box<ReleaseRecord>)>,
 }
 
 /// The variables of a running deploy. Only its release has them, until that becomes current.
@@ -321,6 +325,12 @@ impl AppRecord {
     pub fn cache(&self) -> Option<(rung_bundle::Cache, &str)> {
         let verifier = self.verifiers.get(&Role::Cache)?;
         Some((self.manifest()?.cache?, verifier))
+    }
+
+    /// The releases whose files are stored, by number. Only those in `releases` can run.
+    pub fn stored_releases(&self) -> BTreeMap<u32, &ReleaseRecord> {
+        let rolled_back = self.rolled_back.iter().map(|(number, release)| (*number, &**release));
+        rolled_back.chain(self.releases.iter().map(|(number, it)| (*number, it))).collect()
     }
 
     /// The number that the next release gets; none has it twice.

@@ -244,7 +244,8 @@ impl Bundles {
         loop {
             let (known, wanted) = {
                 let state = state.borrow_and_update();
-                let releases = state.apps.values().flat_map(|app| app.releases.values());
+                let releases =
+                    state.apps.values().flat_map(|it| it.stored_releases().into_values());
                 let releases = releases.chain(state.releases_being_restored());
                 let digests = releases.flat_map(|it| it.digests());
                 let wanted: BTreeSet<Digest> = digests.chain(state.geo.digest()).collect();

@@ -41,16 +41,17 @@ const PAGES: [&str; 2] = ["/?s-maxage=600", "/?public,max-age=600,immutable"];
 fn guarded_pages_stay_private_and_declared_files_survive_deploys() {
     let cluster = Cluster::builder().nodes(1).start();
     cluster.ctl(&["role", "add", "n1", "cdn"]).expect(0);
-    let deploy = |chunk: &str, section: &str| {
+    let try_deploy = |chunk: &str, section: &str, app: &str| {
         let folder = cluster.dir().join(chunk);
         write_file(&folder, "rung.toml", &format!("{MANIFEST}{section}"));
-        write_file(&folder, "app.py", APP);
+        write_file(&folder, "app.py", app);
         write_file(&folder, &format!("dist/{chunk}.js"), chunk);
         write_file(&folder, "dist/board/minutes.html", "minutes");
         write_file(&folder, "dist/board/.htaccess", "AuthType Basic\nRequire valid-user");
         write_file(&folder, "dist/.htaccess", "<Files *.log>\nRequire all denied\n</Files>");
-        cluster.ctl(&["deploy", folder.to_str().unwrap()]).expect(0);
+        cluster.ctl(&["deploy", folder.to_str().unwrap()])
     };
+    let deploy = |chunk: &str, section: &str| drop(try_deploy(chunk, section, APP).expect(0));
     let get = |port: u16, path: &str, options: &[&str]| {
         let mut curl = Command::new("curl");
         curl.args(["-si", "--noproxy", "*", "-H", "Host: club.test"]).args(options);
@@ -93,4 +94,12 @@ fn guarded_pages_stay_private_and_declared_files_survive_deploys() {
         eventually("the file is withdrawn", SOON, || is_withheld(port, "/static/second.js"));
     }
     expect_chunk("first");
+
+    try_deploy("failed", "", "raise SystemExit(1)").expect(1);
+    try_deploy("unreleased", "[release]\ncommand = 'false'", APP).expect(1);
+    eventually("it is discarded", SOON, || is_withheld(BALANCER, "/static/unreleased.js"));
+    expect_chunk("failed");
+    cluster.ctl(&["rollback", "club", "--to", "3"]).saying("no release 3");
+    cluster.ctl(&["cdn", "purge", "club.test/static/failed.js"]).saying("no longer serve");
+    eventually("the file is withdrawn", SOON, || is_withheld(BALANCER, "/static/failed.js"));
 }

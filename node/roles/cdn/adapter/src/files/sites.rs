@@ -58,13 +58,15 @@ pub fn site(app: &AppRecord, state: &State, before: Option<&Site>) -> Option<Sit
     let has_app = app.manifest()?.has_web();
     let (incoming, recent, older) = Default::default();
     let mut site = Site { has_app, current: None, incoming, recent, older };
-    for (number, release) in app.releases.iter().rev() {
+    for (number, release) in app.stored_releases().iter().rev() {
         let (Some(files), Some(digest)) = (&release.manifest.files, source(release)) else {
             continue;
         };
         let layout = Layout::of(&release.manifest)?;
         let is_running = *number == current || app.runs(*number);
-        let is_older = !is_running && site.recent.len() == RECENT_RELEASES;
+        // A failed deploy does not displace the releases before it.
+        let recent = site.recent.iter().filter(|it| app.releases.contains_key(&it.number));
+        let is_older = !is_running && recent.count() == RECENT_RELEASES;
         // A release that becomes an older one is not carried over, which frees its memory.
         let known = (before.into_iter())
             .flat_map(|it| it.mounts().filter(|_| !is_older).chain(&it.older))
@@ -126,6 +128,14 @@ mod tests {
 
     fn numbers(mounts: &[Mount<ReleaseFiles>]) -> Vec<u8> {
         mounts.iter().map(|mount| mount.release.digest.0[0]).collect()
+    }
+
+    #[test]
+    fn a_rolled_back_release_is_served_in_addition_to_the_recent_ones() {
+        let mut app = app(4);
+        app.rolled_back = app.releases.remove(&5).map(|release| (5, Box::new(release)));
+        let site = site(&app, &State::default(), None).unwrap();
+        assert_eq!([numbers(&site.recent), numbers(&site.older)], [vec![5, 3, 2], vec![1]]);
     }
 
     #[test]
