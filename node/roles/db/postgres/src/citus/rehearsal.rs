@@ -144,6 +144,7 @@ impl Rehearsal<'_> {
         let superuser = self.session(Login::Superuser).await?;
         superuser.install(self.database, 0).await?;
         superuser.register(0).await?;
+        superuser.allow_conversions(self.database).await?;
         superuser.enable_two_phase_commit().await?;
         let mut conversion = Conversion { is_replay: true, ..Default::default() };
         for table in schema.tables.values() {

@@ -162,6 +162,15 @@ impl Session {
         Ok(())
     }
 
+    /// On the coordinator: lets the app make its distributed tables ordinary.
+    pub async fn allow_conversions(&self, database: &str) -> Result<(), Failure> {
+        let (create, app) = (include_str!("unmark.sql"), quoted(database, '"'));
+        self.execute(&format!(
+            "{create} GRANT EXECUTE ON FUNCTION information_schema.rung_unmark TO {app}"
+        ))
+        .await
+    }
+
     /// On the coordinator: stops a shard from getting further rows.
     pub async fn dedicate(&self, shard: u32) -> Result<(), Failure> {
         let address = address(shard);

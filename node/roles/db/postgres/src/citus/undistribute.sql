@@ -32,7 +32,7 @@ WITH RECURSIVE roots AS (
         SELECT master_remove_distributed_table_metadata_from_workers(%1$s, '', '');
         SELECT citus_drop_all_shards(%1$s, '', '', %2$L);
         SELECT master_remove_partition_metadata(%1$s, '', '')$$, id::oid, id <> root) FROM parts
-    UNION ALL SELECT 7, format('SELECT citus_unmark_object_distributed(%s, %s, 0, false)', class, object)
+    UNION ALL SELECT 7, format('SELECT information_schema.rung_unmark(%s, %s)', class, object)
     FROM dependents JOIN pg_dist_object ON (classid, objid) = (class, object)
     UNION ALL SELECT 7, format('DROP TRIGGER %I ON %s', tgname, id)
     FROM parts JOIN pg_trigger ON tgrelid = id WHERE tgfoid = 'citus_truncate_trigger'::regproc

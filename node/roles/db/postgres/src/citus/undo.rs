@@ -29,6 +29,7 @@ impl Session {
 
     /// Makes one more group of tables ordinary, and returns whether none was left.
     pub async fn undistribute(&self, superuser: &Self, database: &str) -> Result<bool, Failure> {
+        superuser.allow_conversions(database).await?;
         let tables = self.rows(NEXT_GROUP).await?.concat();
         let is_done = tables.is_empty();
         self.convert(&Conversion { tables, ..Default::default() }).await?;

@@ -82,6 +82,7 @@ async fn step(
                 install(replicas, database, *shard).await?;
             }
             superuser.register(0).await?;
+            superuser.allow_conversions(&database.name).await?;
             app.share_objects().await?;
             superuser.enable_two_phase_commit().await.map(|()| true)?
         }
