@@ -1,13 +1,15 @@
 //! The node's own SQL sessions in a sharded database.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use rung_proto::{Code, Failure};
 use rung_runtime::Task;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 
 use crate::SUPERUSER;
 use crate::server::cluster::Connection;
@@ -34,6 +36,8 @@ pub enum Login {
 #[derive(Debug)]
 pub struct Session {
     client: Client,
+    /// The last warning. Citus reports some errors of a shard only in that form.
+    warning: watch::Receiver<String>,
     _connection: Task<()>,
 }
 
@@ -51,16 +55,32 @@ impl Session {
              -c idle_in_transaction_session_timeout=0 -c idle_session_timeout=0 \
              -c client_connection_check_interval=1s"
         ));
-        let (client, connection) = timeout(LOGIN_TIMEOUT, config.connect_raw(server, NoTls))
+        let (client, mut connection) = timeout(LOGIN_TIMEOUT, config.connect_raw(server, NoTls))
             .await
             .map_err(|_| Failure::new(Code::Unreachable, "PostgreSQL does not respond"))?
             .map_err(|error| failure(&error))?;
-        Ok(Self { client, _connection: rung_runtime::spawn(async { drop(connection.await) }) })
+        let (sender, warning) = watch::channel(String::new());
+        let _connection = rung_runtime::spawn(async move {
+            while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
+                if let AsyncMessage::Notice(notice) = message
+                    && notice.severity() == "WARNING"
+                {
+                    sender.send_replace(notice.message().to_owned());
+                }
+            }
+        });
+        Ok(Self { client, warning, _connection })
     }
 
     /// Runs a query. Returns all rows, with an empty string for NULL.
     pub async fn rows(&self, sql: &str) -> Result<Vec<Vec<String>>, Failure> {
-        let messages = self.client.simple_query(sql).await.map_err(|error| failure(&error))?;
+        let mut warning = self.warning.clone();
+        warning.mark_unchanged();
+        let messages = self.client.simple_query(sql).await.map_err(|error| {
+            let (failure, warning) = (failure(&error), warning.borrow());
+            let is_cause = warning.has_changed() && failure.why.is_empty();
+            if is_cause { failure.because(&*warning) } else { failure }
+        })?;
         let rows = messages.iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => {
                 Some((0..row.len()).map(|at| row.get(at).unwrap_or_default().to_owned()).collect())
