@@ -111,11 +111,13 @@ impl Session {
         };
         // The app can set the database's search path. Citus copies reference tables as the
         // superuser. The revoked functions connect to any address as the servers' system user.
+        // Citus 13.6 validates the functions that it copies, whose tables a worker may lack.
         self.execute(&format!(
             "SET LOCAL citus.enable_ddl_propagation = off;
              {create};
              ALTER ROLE {SUPERUSER} IN DATABASE {app} SET search_path = pg_catalog;
              ALTER ROLE {SUPERUSER} IN DATABASE {app} SET standard_conforming_strings = on;
+             ALTER ROLE {SUPERUSER} IN DATABASE {app} SET check_function_bodies = off;
              ALTER FUNCTION citus_copy_shard_placement(bigint, int, int, citus.shard_transfer_mode)
                  SET role = {app};
              REVOKE ALL ON FUNCTION master_run_on_worker, citus_check_connection_to_node
