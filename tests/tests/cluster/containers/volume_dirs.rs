@@ -54,10 +54,10 @@ fn a_new_app_stores_the_volume_of_its_image() {
     let (plain, declared) = (serde_json::json!({}), serde_json::json!({"Volumes": {"/data": {}}}));
     deploy("new", "first", &declared);
     shell("echo >/data/note");
-    assert!(!deploy("new", "second", &declared).says("are lost"));
+    assert!(!deploy("new", "second", &declared).says("can be lost"));
     shell("test -e /data/note");
 
     deploy("old", "third", &plain);
-    deploy("old", "fourth", &declared).saying("are lost");
+    deploy("old", "fourth", &declared).saying("can be lost");
     cluster.ctl(&["volume", "show", "old"]).expect(5);
 }
