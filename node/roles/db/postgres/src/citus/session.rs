@@ -8,6 +8,7 @@ use rung_runtime::Task;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 
@@ -63,7 +64,7 @@ impl Session {
         let _connection = rung_runtime::spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                 if let AsyncMessage::Notice(notice) = message
-                    && notice.severity() == "WARNING"
+                    && notice.parsed_severity() == Some(Severity::Warning)
                 {
                     sender.send_replace(notice.message().to_owned());
                 }
@@ -78,8 +79,9 @@ impl Session {
         warning.mark_unchanged();
         let messages = self.client.simple_query(sql).await.map_err(|error| {
             let (failure, warning) = (failure(&error), warning.borrow());
-            let is_cause = warning.has_changed() && failure.why.is_empty();
-            if is_cause { failure.because(&*warning) } else { failure }
+            let is_vague =
+                error.code() == Some(&SqlState::INTERNAL_ERROR) && failure.why.is_empty();
+            if is_vague && warning.has_changed() { failure.because(&*warning) } else { failure }
         })?;
         let rows = messages.iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => {
