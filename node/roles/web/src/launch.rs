@@ -86,12 +86,16 @@ pub(crate) async fn prepare(
     if let Some(error) = shared.isolator.container_error().filter(|_| shared.is_container(spec)) {
         return Err(format!("{node} cannot run containers: {error}"));
     }
-    let owner = match shared.user_of(&spec.app).await? {
-        Some((uid, _)) if shared.is_container(spec) => Ownership::Mapped(uid),
-        owner => Ownership::Single(owner),
-    };
+    let owner = ownership(shared, spec).await?;
     let layers = Vec::from_iter(spec.layers.iter().map(|it| shared.releases.ready(*it, owner)));
     stream::iter(layers).buffered(MAX_UNPACKING).try_collect().await
+}
+
+async fn ownership(shared: &Arc<Shared>, spec: &InstanceSpec) -> Result<Ownership, String> {
+    Ok(match shared.user_of(&spec.app).await? {
+        Some((uid, _)) if shared.is_container(spec) => Ownership::Mapped(uid),
+        owner => Ownership::Single(owner),
+    })
 }
 
 impl Launch {
@@ -165,7 +169,9 @@ impl Launch {
         let (private, created_ms) = (shared.private_dir(spec.id), unsaved::begin_watching().await);
         let (path, own, layers) = (private.clone(), Arc::clone(spec), self.layer_dirs.clone());
         off_thread(move || retained::begin(&path, &own, layers, created_ms)).await;
-        let result = own_files::with_lineage(shared, spec, move |it| it.inherit(&private)).await;
+        let owner = ownership(shared, spec).await?;
+        let result =
+            own_files::with_lineage(shared, spec, move |it| it.inherit(&private, owner)).await;
         result.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }
 

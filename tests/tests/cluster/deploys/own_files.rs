@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use rung_api::NodeState;
@@ -142,6 +143,27 @@ fn a_lone_instance_keeps_its_data_until_the_operator_accepts_the_loss() {
     assert_eq!(get(&cluster, "shop", "/"), "0 7");
     let mut retained = fs::read_dir(cluster.data(&home).join("web/retained")).unwrap();
     assert!(retained.any(|it| it.unwrap().path().join("app/orders.db-wal").exists()));
+}
+
+// test: slice
+#[test]
+fn a_lone_instance_can_write_its_data_under_another_user() {
+    if !rustix::process::geteuid().is_root() {
+        return rung_test_support::skip("apps have users of their own only under root");
+    }
+    let mut cluster = Cluster::builder().nodes(1).start();
+    let shop = folder(&cluster, "shop", "");
+    cluster.ctl(&["deploy", &shop]).expect(0);
+    assert_eq!(get(&cluster, "shop", "/add"), "1 1");
+    eventually("the doctor warns", SOON, || cluster.ctl(&["doctor"]).says("exists only on"));
+    let pid = until("an instance is healthy", SOON, || cluster.healthy("shop").pop()?.pid);
+    let uid = fs::metadata(format!("/proc/{pid}")).unwrap().uid();
+    assert_eq!(cluster.stop("n1"), Some(0));
+    // Like another node on this machine, unless one has already taken that user.
+    let claim = fs::File::open(format!("/run/rung/users/{uid}")).unwrap();
+    let _ = claim.try_lock();
+    cluster.restart("n1");
+    assert_eq!(get(&cluster, "shop", "/add"), "2 2");
 }
 
 // test: slice

@@ -12,11 +12,13 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::{MetadataExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use rung_bundle::owners::{Ownership, inner};
 use rung_isolation::directories::path_of;
+use rung_isolation::volume::change_owners;
 use rung_proto::InstanceId;
 
 use super::{DATA_LIST, InstanceFiles, SUPERSEDED_LIST, running, stopped};
@@ -84,8 +86,8 @@ impl Lineage<'_> {
         Ok(self.has_other_owner())
     }
 
-    /// Moves the data into the new folders `private`.
-    pub fn inherit(&self, private: &Path) -> Result<(), HandoverError> {
+    /// Moves the data into the new folders `private`, and gives it to the app's present user.
+    pub fn inherit(&self, private: &Path, ownership: Ownership) -> Result<(), HandoverError> {
         let _lock = self.lock()?;
         if self.has_other_owner() {
             return Err(HandoverError::InUse);
@@ -104,7 +106,8 @@ impl Lineage<'_> {
         let target = target.ok_or_else(|| io::Error::other("its record is missing"))?;
         listed.transpose()?;
         for (data, source) in &sources {
-            let mut transfer = Transfer { lineage: self, source, target: &target, is_whole: true };
+            let mut transfer =
+                Transfer { lineage: self, source, target: &target, ownership, is_whole: true };
             data.iter().try_for_each(|path| transfer.move_path(path))?;
             if transfer.is_whole {
                 source.release();
@@ -167,6 +170,7 @@ struct Transfer<'a> {
     lineage: &'a Lineage<'a>,
     source: &'a InstanceFiles,
     target: &'a InstanceFiles,
+    ownership: Ownership,
     /// Whether no data has stayed behind.
     is_whole: bool,
 }
@@ -176,7 +180,7 @@ impl Transfer<'_> {
         let (mut from, mut to) = (File::open(&self.source.path)?, File::open(&self.target.path)?);
         for name in path.parent().into_iter().flatten() {
             let Some(inner) = open_directory(&from, name) else { return Ok(()) };
-            to = mirror(&inner, &to, name)?;
+            to = self.mirror(&inner, &to, name)?;
             from = inner;
         }
         self.move_entry(&from, &to, path)
@@ -196,12 +200,12 @@ impl Transfer<'_> {
             && self.source.shipped(path).or_else(|| self.target.shipped(path)).is_none()
             && !mounts.any(|it| in_app(it).starts_with(path) || path.starts_with(in_app(it)));
         if is_separate && target.symlink_metadata().is_err() {
-            return Ok(fs::rename(path_of(from).join(name), target)?);
+            return Ok(self.rename(&path_of(from).join(name), &target)?);
         } else if path.components().count() > MAX_DEPTH {
             self.is_whole = false;
             return Ok(());
         }
-        let (inner, mut names) = (mirror(&directory, to, name)?, BTreeSet::new());
+        let (inner, mut names) = (self.mirror(&directory, to, name)?, BTreeSet::new());
         for entry in fs::read_dir(path_of(&directory))? {
             let entry = entry?;
             let (is_dir, name) = (entry.file_type()?.is_dir(), PathBuf::from(entry.file_name()));
@@ -236,16 +240,52 @@ impl Transfer<'_> {
                 if target.symlink_metadata().is_ok_and(|it| it.is_dir()) {
                     fs::remove_dir_all(&target)?;
                 }
-                fs::rename(source, target)?;
+                self.rename(&source, &target)?;
             } else if !self.target.has_written(&target)
                 && let Some(shipped) = self.target.shipped(&path.with_file_name(name))
             {
                 // SQLite would apply the release's journal to the app's database.
                 let _ = fs::remove_file(&target);
-                copy_owner(&shipped.metadata()?, &File::create_new(target)?)?;
+                self.copy_owner(&shipped.metadata()?, &File::create_new(target)?)?;
             }
         }
         Ok(())
+    }
+
+    /// The app's user can change while its node is stopped, if another node on the machine claims it.
+    fn new_owner(&self, (uid, gid): (u32, u32)) -> (u32, u32) {
+        self.ownership.of(inner(uid).into(), inner(gid).into()).unwrap_or((uid, gid))
+    }
+
+    fn rename(&self, source: &Path, target: &Path) -> io::Result<()> {
+        let metadata = source.symlink_metadata()?;
+        let (uid, gid) = self.new_owner((metadata.uid(), metadata.gid()));
+        if uid != metadata.uid() {
+            if metadata.is_dir() {
+                change_owners(source, |old| self.new_owner(old))?;
+            }
+            // Last, so that an interrupted start repeats this.
+            lchown(source, Some(uid), Some(gid))?;
+        }
+        fs::rename(source, target)
+    }
+
+    /// Opens the directory `name` in `parent`. If it is missing, it is created like `original`.
+    fn mirror(&self, original: &File, parent: &File, name: &OsStr) -> io::Result<File> {
+        if let Some(directory) = open_directory(parent, name) {
+            return Ok(directory);
+        }
+        let path = path_of(parent).join(name);
+        let _ = fs::remove_file(&path);
+        fs::create_dir(path)?;
+        let directory = open_directory(parent, name).ok_or(io::ErrorKind::NotADirectory)?;
+        self.copy_owner(&original.metadata()?, &directory).map(|()| directory)
+    }
+
+    fn copy_owner(&self, original: &Metadata, to: &File) -> io::Result<()> {
+        let (uid, gid) = self.new_owner((original.uid(), original.gid()));
+        fchown(to, Some(uid), Some(gid))?;
+        to.set_permissions(original.permissions())
     }
 
     /// Whether the new release leaves a file's place to the app.
@@ -321,23 +361,6 @@ fn in_app(directory: &str) -> PathBuf {
 fn open_directory(parent: &File, name: &OsStr) -> Option<File> {
     let file = open_beneath(&path_of(parent), name.as_bytes()).ok()?;
     file.metadata().is_ok_and(|it| it.is_dir()).then_some(file)
-}
-
-/// Opens the directory `name` in `parent`. If it is missing, it is created like `original`.
-fn mirror(original: &File, parent: &File, name: &OsStr) -> io::Result<File> {
-    if let Some(directory) = open_directory(parent, name) {
-        return Ok(directory);
-    }
-    let path = path_of(parent).join(name);
-    let _ = fs::remove_file(&path);
-    fs::create_dir(path)?;
-    let directory = open_directory(parent, name).ok_or(io::ErrorKind::NotADirectory)?;
-    copy_owner(&original.metadata()?, &directory).map(|()| directory)
-}
-
-fn copy_owner(original: &Metadata, to: &File) -> io::Result<()> {
-    fchown(to, Some(original.uid()), Some(original.gid()))?;
-    to.set_permissions(original.permissions())
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Node {
         let created_ms = begin_watching().await;
         self.with_lineage(id, |lineage, private| {
             begin(private, lineage.spec, layers, created_ms);
-            lineage.inherit(private)
+            lineage.inherit(private, Ownership::Single(None))
         })
     }
 
