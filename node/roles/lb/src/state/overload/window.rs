@@ -64,12 +64,6 @@ impl Route {
     fn bypasses_backlog(&self) -> bool {
         self.lateness < 0
     }
-
-    /// Whether its requests are counted when they are sent, because responses lag too far.
-    /// Responses are the safer measure, since their rate cannot exceed the app's capacity.
-    fn counts_early(&self) -> bool {
-        self.usual_ms >= TARGET_DELAY_MS
-    }
 }
 
 /// A rise of the delay.
@@ -176,6 +170,8 @@ pub struct Window {
     trend: Option<Trend>,
     limit: Option<Limit>,
     pub reserve: Reserve,
+    /// The requests of routes that have had no response yet.
+    unknown: Count,
 }
 
 impl Window {
@@ -213,7 +209,7 @@ impl Window {
     /// Whether a request can pass a full window.
     pub fn has_reserve(&mut self, now_ms: u64) -> bool {
         let limited = self.routes.values().filter(|route| !route.bypasses_backlog());
-        self.reserve.has_token(limited.map(|route| route.requests), now_ms)
+        self.reserve.has_token(limited.map(|route| route.requests).chain([self.unknown]), now_ms)
     }
 
     /// Notes that a request is waiting for the window.
@@ -226,9 +222,9 @@ impl Window {
     /// Adds a request to the backlog: when it is sent under a limit, or else after [`SLOW_MS`].
     pub fn enter(&mut self, route: RouteKey, sent_ms: u64) -> Entry {
         self.entries += 1;
-        if let Some(route) = self.routes.get_mut(&route).filter(|route| route.counts_early()) {
-            self.reserve.count(&mut route.requests, self.trend.is_none(), sent_ms);
-        }
+        // The responses of a slow route lag too far to show its rate.
+        let requests = self.routes.get_mut(&route).map_or(&mut self.unknown, |it| &mut it.requests);
+        self.reserve.count(requests, self.trend.is_none(), sent_ms);
         let entry = Entry { sent_ms, number: self.entries, route };
         if !self.routes.get(&route).is_some_and(Route::bypasses_backlog) {
             self.backlog.insert(entry);
@@ -309,7 +305,7 @@ impl Window {
         let requests = Count::default();
         let new = Route { usual_ms, answered_ms: 0, responded_ms: now_ms, lateness: 0, requests };
         let route = self.routes.entry(entry.route).or_insert(new);
-        if entry.number == 0 || !route.counts_early() {
+        if entry.number == 0 {
             self.reserve.count(&mut route.requests, self.trend.is_none(), now_ms);
         }
         // A slow request beside quick ones of its route is slow by nature.
