@@ -319,7 +319,7 @@ impl Hands {
             }
             let reserved = all.iter().find_map(|(shard, it)| Some((*shard, it.reserved?)));
             if let Some((shard, value)) = reserved {
-                self.release_value(shard, &Request::Release { oid, value }, context, wait).await?;
+                self.release_value(shard, oid, value, context, wait).await?;
             } else if covers_all(all.iter().map(|(_, probed)| probed.slots.as_str())) {
                 return Ok(all);
             } else if Instant::now() < until {
@@ -342,14 +342,19 @@ impl Hands {
         }
     }
 
-    async fn release_value(
+    pub(super) async fn release_value(
         &mut self,
         shard: u16,
-        release: &Request,
+        oid: u32,
+        value: i64,
         context: &Context,
         wait: Duration,
     ) -> Result<(), SqlError> {
-        let backend = self.shard(shard);
+        if self.coordinator.is_loading && self.shard(shard).has_transaction() {
+            // Only a higher value is still reserved after a release.
+            self.coordinator.released.insert((shard, oid), value);
+        }
+        let (backend, release) = (self.shard(shard), &Request::Release { oid, value });
         let released = match backend.has_transaction() {
             true => {
                 let release = within(request_call(context, release)?);

@@ -1,6 +1,7 @@
 //! Statements that a shard refuses to execute without the others, and the end of their
 //! transactions. See `rung_sql::sharding::coordination` for the shard's side.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ pub(super) struct Coordinator {
     pub copy: Option<Arc<Call>>,
     /// A COPY is loading shards, whose uncommitted rows a probe must see.
     pub is_loading: bool,
+    /// By shard and key, the highest reserved value that an uncommitted load has released.
+    pub released: BTreeMap<(u16, u32), i64>,
     /// A statement of the client's transaction was coordinated, so it has opened the writer.
     was_coordinated: bool,
 }

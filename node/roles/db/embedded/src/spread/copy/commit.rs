@@ -84,9 +84,28 @@ impl Hands {
             self.roll_back_copy(pending).await;
             return Err(error);
         }
-        let results = self.on_each(pending, repeat(Operation::Commit), None).await;
+        let (first, mut rest): (Targets, Targets) =
+            std::mem::take(pending).into_iter().partition(|(shard, _)| self.has_released(*shard));
+        let expected = outcomes.committed.len() + first.len();
+        let result = self.commit_together(first, pending, outcomes).await;
+        if outcomes.committed.len() < expected {
+            // Their rows may have ids that the first shard still reserves.
+            self.roll_back_copy(&rest).await;
+            pending.append(&mut rest);
+            return result;
+        }
+        self.commit_together(rest, pending, outcomes).await
+    }
+
+    async fn commit_together(
+        &mut self,
+        targets: Targets,
+        pending: &mut Targets,
+        outcomes: &mut Outcomes,
+    ) -> Result<(), SqlError> {
+        let results = self.on_each(&targets, repeat(Operation::Commit), None).await;
         let mut failure = Ok(());
-        for ((shard, slots), result) in std::mem::take(pending).into_iter().zip(results) {
+        for ((shard, slots), result) in targets.into_iter().zip(results) {
             match result {
                 Ok(_) => outcomes.committed.push(shard),
                 Err(error) if error.state == SqlState::OUTCOME_UNKNOWN => {

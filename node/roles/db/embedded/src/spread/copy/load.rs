@@ -11,10 +11,12 @@ use rung_sql::{SqlError, SqlState};
 
 use super::{ShardedCopy, not_alone};
 use crate::backend::{Answer, Open, Operation};
-use crate::spread::{Hands, LOOK, Retries, elsewhere, merged_away, moved_away};
+use crate::spread::writing::try_again;
+use crate::spread::{Hands, LOOK, PATIENCE, Retries, elsewhere, merged_away, moved_away};
 
 /// Bytes that are sent to all shards together in one round.
 const ROUND_BYTES: usize = 512 << 10;
+const MAX_LOADS: usize = 3;
 
 /// The shards that receive rows, each with the slots of its rows.
 pub(super) type Targets = BTreeMap<u16, SlotSet>;
@@ -88,7 +90,35 @@ impl Hands {
     }
 
     /// After an error no shard has a transaction open.
+    ///
+    /// A shard must release a reserved value durably before another one commits a row with it.
+    /// If only one shard has released values, it commits first. Several would each have to be
+    /// first, so they release them outside the load, which is then repeated.
     pub(super) async fn load_several(
+        &mut self,
+        copy: &ShardedCopy,
+        targets: &Targets,
+        limit: Option<Duration>,
+    ) -> Result<(), SqlError> {
+        for _ in 0..MAX_LOADS {
+            self.coordinator.released.clear();
+            self.load_each(copy, targets, limit).await?;
+            if targets.keys().filter(|shard| self.has_released(**shard)).count() <= 1 {
+                return Ok(());
+            }
+            self.roll_back_copy(targets).await;
+            for ((shard, oid), value) in std::mem::take(&mut self.coordinator.released) {
+                self.release_value(shard, oid, value, &copy.call.context, PATIENCE).await?;
+            }
+        }
+        Err(try_again("the shards keep reserving the ids of the copied rows"))
+    }
+
+    pub(super) fn has_released(&self, shard: u16) -> bool {
+        self.coordinator.released.keys().any(|(it, _)| *it == shard)
+    }
+
+    async fn load_each(
         &mut self,
         copy: &ShardedCopy,
         targets: &Targets,
