@@ -93,7 +93,7 @@ fn the_status_in_json_has_the_documented_fields() {
     assert_eq!((&node["state"], &node["control"]), (&"alive".into(), &"leader".into()));
     assert_eq!(node["roles"], serde_json::json!(["control", "dns", "lb", "web", "cache"]));
     let app = &status["apps"][0];
-    assert_eq!(field_names(app), ["domain", "name", "release", "web"]);
+    assert_eq!(field_names(app), ["domain", "name", "release", "url", "web"]);
     assert_eq!(field_names(&app["web"]), ["healthy", "instances", "want"]);
     let of_instance = ["id", "node", "pid", "port", "problem", "release", "restarts", "state"];
     assert_eq!(field_names(&app["web"]["instances"][0]), of_instance);
