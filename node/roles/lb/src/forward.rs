@@ -48,9 +48,9 @@ impl Tries {
         if failed.is_near || (may_stay && self.seen + 1 < max_attempts) {
             return;
         }
-        let untried = app.ready.iter().filter(|it| !self.tried.contains(&it.id));
+        let untried = app.ready.iter().chain(&app.warm).filter(|it| !self.tried.contains(&it.id));
         let (inside, outside): (Vec<_>, Vec<_>) = untried.partition(|it| it.dc == failed.dc);
-        if outside.iter().any(|it| it.is_serving()) {
+        if outside.iter().any(|it| it.is_available()) {
             self.tried.extend(inside.iter().map(|it| it.id));
             self.skipped.extend(inside.iter().map(|it| it.id));
         }

@@ -86,9 +86,14 @@ impl Instance {
 
     /// Whether any request may be sent to it.
     pub fn is_serving(&self) -> bool {
-        let is_excluded =
-            [&self.retired, &self.is_standby, &self.avoided].map(|it| it.load(Relaxed));
-        is_excluded == [false; 3] && self.health.standing(0) == Standing::Good
+        !self.is_standby.load(Relaxed) && self.is_available()
+    }
+
+    /// Whether it is expected to respond, even if it is only a standby.
+    pub fn is_available(&self) -> bool {
+        !self.retired.load(Relaxed)
+            && !self.avoided.load(Relaxed)
+            && self.health.standing(0) == Standing::Good
     }
 
     /// Its share, 0.1 to 1, while it is new or just back.

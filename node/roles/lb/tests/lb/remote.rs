@@ -252,11 +252,14 @@ async fn the_last_attempt_leaves_a_remote_data_center_before_any_node_is_suspect
     (1..=20).for_each(|id| two.has(id, dying.address));
     three.has(21, last.address);
     let at = |dc: &str, id, node| Target { dc: dc.into(), ..remote(id, node) };
-    let east = (1..=20).map(|id| at("east", id, 2));
-    balancer.update(table(east.chain([at("west", 21, 3)]).collect())).await;
     let mut client = Client::connect(&balancer).await;
-    for _ in 0..5 {
-        assert_eq!(client.get("/").await.text(), "last");
+    for state in [rung_lb::TargetState::Warm, rung_lb::TargetState::Ready] {
+        let east = (1..=20).map(|id| at("east", id, 2));
+        let west = Target { state, ..at("west", 21, 3) };
+        balancer.update(table(east.chain([west]).collect())).await;
+        for _ in 0..5 {
+            assert_eq!(client.get("/").await.text(), "last");
+        }
     }
     assert!(dying.connections() >= 2);
 }
