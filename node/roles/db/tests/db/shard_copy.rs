@@ -196,12 +196,12 @@ fn a_copy_to_several_shards_is_the_only_statement_of_its_transaction() {
     assert_eq!(count(&mut client, "orders"), "2");
 }
 
-/// Makes the next commits of a shard fail.
-fn fail_commits(sharded: &Sharded, shard: usize, times: usize) {
+/// Makes the next commits of shard 1 fail.
+fn fail_commits(sharded: &Sharded, times: usize) {
     let (left, cancel) = (Arc::new(AtomicUsize::new(times)), Cancel::new());
     let is_refused =
         move || left.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok();
-    let install = sharded.shard(shard).alone(PATIENCE, &cancel, |executor| {
+    let install = sharded.shard(1).alone(PATIENCE, &cancel, |executor| {
         executor.connection_mut().commit_hook(Some(is_refused)).unwrap();
     });
     sharded.cluster.runtime.block_on(install).unwrap();
@@ -211,11 +211,11 @@ fn fail_commits(sharded: &Sharded, shard: usize, times: usize) {
 fn a_shard_whose_commit_fails_loads_its_rows_again_or_is_named() {
     let sharded = Sharded::with_three_shards(TABLES);
     let (mut client, statement) = (sharded.client(), "COPY customers FROM STDIN");
-    fail_commits(&sharded, 1, 1);
+    fail_commits(&sharded, 1);
     assert_eq!(copy(&mut client, statement, &customers(1..=30)).unwrap(), "COPY 30");
     assert_eq!(count(&mut client, "customers"), "30");
 
-    fail_commits(&sharded, 1, usize::MAX);
+    fail_commits(&sharded, usize::MAX);
     let error = copy(&mut client, statement, &customers(31..=60)).unwrap_err();
     assert_eq!(error.state(), "08007");
     let detail = error.field(b'D').unwrap();
@@ -249,7 +249,7 @@ fn no_sequence_generates_a_copied_id_after_a_failed_commit() {
             let ids = last[*shard] + 1..last[*shard] + 100;
             data.extend(lines(ids, |id| format!("{id}\t{}", on[2])));
         }
-        fail_commits(&sharded, 1, 1);
+        fail_commits(&sharded, 1);
         if copy(&mut client, "COPY orders FROM STDIN", &data).is_err() {
             assert_eq!(count(&mut client, "orders"), "2");
             copy(&mut client, "COPY orders FROM STDIN", &data).unwrap();
