@@ -27,9 +27,7 @@ fn a_healthy_site_loses_no_request_to_the_queue() {
         healthy.take(sites()).filter(|(_, (site, all))| run(site, all, true).contains(&None));
     let seeds = Vec::from_iter(harmed.map(|(seed, _)| seed));
     println!("{} of {} healthy sites lost a request", seeds.len(), sites());
-    // The window is a heuristic, and misjudges a rare site; docs/benchmarks.md has the rate.
-    // A random sample can contain one or two of those, but the first sites have none.
-    assert!(seeds.len() <= if first_seed() == 0 { 0 } else { 2 }, "{seeds:?}");
+    assert!(seeds.is_empty(), "{seeds:?}");
 }
 
 #[test]
@@ -63,8 +61,7 @@ fn useful_share(seed: u64, has_queue: bool) -> f64 {
 
 #[test]
 fn an_overloaded_site_keeps_most_of_its_capacity() {
-    // Other samples would vary by more than the margin of this check.
-    let seeds = || (0..).take(sites());
+    let seeds = || (first_seed()..).take(sites());
     let count = |has_queue| seeds().filter(|it| useful_share(*it, has_queue) >= 0.85).count();
     let (on, off) = (count(true), count(false));
     println!(
