@@ -1,7 +1,9 @@
 """A Compose project runs as written, survives the loss of its database's node, and rolls back."""
 
 import json
+import os
 import shutil
+import signal
 from pathlib import Path
 
 import pika
@@ -216,6 +218,30 @@ def check_guard(rung):
     rung.ctl("app", "rm", "notes", "--with-data")
 
 
+def check_mounted_file(rung):
+    """As with Docker, a service finds its changes to a mounted file after any restart."""
+    write("notes/site.conf", "shipped")
+    write("notes/add", CGI + 'printf %s "$QUERY_STRING" >>/site.conf; cat /site.conf')
+    write("notes/compose.yaml", NOTES.replace("user: app", "user: root") % (1, "./site.conf:/site.conf", ""))
+    rung.ctl("deploy", "notes")
+
+    def healthy_pid():
+        [app] = [it for it in rung.status()["apps"] if it["name"] == "notes"]
+        return next((it["pid"] for it in app["web"]["instances"] if it["state"] == "healthy"), None)
+
+    expect(get(rung, "notes.test", "/cgi-bin/add?1"), "shipped1")
+    # The second start writes nothing.
+    for _ in range(2):
+        os.kill(pid := healthy_pid(), signal.SIGKILL)
+        wait_for("the restart", lambda old=pid: healthy_pid() not in (old, None))
+    expect(get(rung, "notes.test", "/cgi-bin/add?2"), "shipped12")
+    write("notes/site.conf", "newer")
+    assert "/site.conf" in (found := refusal(rung, "deploy", "notes")), found
+    rung.ctl("deploy", "notes", "--accept-data-loss")
+    expect(get(rung, "notes.test", "/cgi-bin/add?3"), "newer3")
+    rung.ctl("app", "rm", "notes", "--with-data")
+
+
 def check_failover(rung):
     def order(numbers):
         for number in numbers:
@@ -237,7 +263,7 @@ def test(binaries):
         rung.ctl("init", "shop")
         rung.ctl("deploy", "shop")
         try:
-            for check in check_services, check_guard, check_releases, check_failover:
+            for check in check_services, check_guard, check_mounted_file, check_releases, check_failover:
                 print(check.__name__, flush=True)
                 check(rung)
         except BaseException:

@@ -162,14 +162,14 @@ impl Mounter<'_> {
                 } else {
                     ""
                 };
-                self.findings
-                    .warn(self.name, format!("./{path} would lose its changes{effect}; {advice}"));
+                let loss = format!("./{path} would lose its changes in a failover{effect}");
+                self.findings.warn(self.name, format!("{loss}; {advice}"));
                 self.findings
                     .declared
                     .writable_files
                     .insert((self.name.to_owned(), join("/", target)));
             } else if !mount.read_only.0 {
-                self.findings.warn(self.name, format!("./{path} is copied, so what the service writes to it is lost; add :ro if it only reads"));
+                self.findings.warn(self.name, format!("./{path} is copied, so what the service writes to it can be lost; add :ro if it only reads"));
             }
             return Ok(MountSource::Image(self.copy(path)));
         }

@@ -25,6 +25,7 @@ use crate::instance::{InstanceSpec, off_thread, own_files};
 use crate::logs::{self, AppLog, LogLine, Source};
 use crate::ports::PortLease;
 use crate::program::Program;
+use crate::retained::handover::mounted;
 use crate::role::Shared;
 use crate::view::{self, Means, View};
 use crate::{container, folders, packages, retained, unsaved, warnings};
@@ -162,7 +163,8 @@ impl Launch {
             .await
     }
 
-    /// Records this start. A lone instance then gets the data files of the earlier ones.
+    /// Records this start. A lone instance then gets the data files of the earlier ones, and a
+    /// Compose service gets their changes to its mounted files.
     async fn inherit_files(&self) -> Result<(), String> {
         let Self { shared, spec, .. } = self;
         let _ = timeout(PREDECESSOR_TIMEOUT, own_files::await_predecessor(shared, spec)).await;
@@ -170,8 +172,12 @@ impl Launch {
         let (path, own, layers) = (private.clone(), Arc::clone(spec), self.layer_dirs.clone());
         off_thread(move || retained::begin(&path, &own, layers, created_ms)).await;
         let owner = ownership(shared, spec).await?;
-        let result =
-            own_files::with_lineage(shared, spec, move |it| it.inherit(&private, owner)).await;
+        let result = if spec.service.is_some() {
+            let (base, spec) = (shared.config.data_dir.clone(), Arc::clone(spec));
+            off_thread(move || Some(mounted::inherit(&base, &spec, &private, owner))).await
+        } else {
+            own_files::with_lineage(shared, spec, move |it| it.inherit(&private, owner)).await
+        };
         result.unwrap_or(Ok(())).map_err(|error| error.to_string())
     }
 

@@ -61,8 +61,6 @@ pub struct Declared {
     pub directories: BTreeMap<String, String>,
 }
 
-impl Declared {}
-
 /// The key of the named volume that contains a directory of the app's volume.
 pub fn volume_key(dir: &str) -> Option<&str> {
     dir.strip_prefix(NAMED_VOLUMES)?.split('/').next()

@@ -135,7 +135,7 @@ fn check_writable_files(
     }
     Err(Failure::new(
         Code::InvalidManifest,
-        "a mounted file would lose its changes at each restart",
+        "a mounted file would lose its changes in a failover",
     )
     .because(format!("a single file cannot be a volume: {}", files.join(", ")))
     .next(

@@ -6,6 +6,8 @@
 //!
 //! The app controls both trees, and the node may be root, so no link is followed.
 
+pub(crate) mod mounted;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -106,8 +108,9 @@ impl Lineage<'_> {
         let target = target.ok_or_else(|| io::Error::other("its record is missing"))?;
         listed.transpose()?;
         for (data, source) in &sources {
+            let (lineage, target) = (self, &target);
             let mut transfer =
-                Transfer { lineage: self, source, target: &target, ownership, is_whole: true };
+                Transfer { lineage, source, target, ownership, is_shared: false, is_whole: true };
             data.iter().try_for_each(|path| transfer.move_path(path))?;
             if transfer.is_whole {
                 source.release();
@@ -171,6 +174,8 @@ struct Transfer<'a> {
     source: &'a InstanceFiles,
     target: &'a InstanceFiles,
     ownership: Ownership,
+    /// Whether the source keeps each file, and the target gets a hard link.
+    is_shared: bool,
     /// Whether no data has stayed behind.
     is_whole: bool,
 }
@@ -266,6 +271,11 @@ impl Transfer<'_> {
             }
             // Last, so that an interrupted start repeats this.
             lchown(source, Some(uid), Some(gid))?;
+        }
+        if self.is_shared {
+            // Without an overlay, the release's file is in the way.
+            let _ = fs::remove_file(target);
+            return fs::hard_link(source, target);
         }
         fs::rename(source, target)
     }

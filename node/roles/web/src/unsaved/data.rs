@@ -43,6 +43,12 @@ impl UnsavedScan {
         covered.map(|it| super::shorten(&it.shown)).collect()
     }
 
+    /// The written files that are directly in a directory of the start.
+    pub(crate) fn files_in(&self, directory: &Path) -> BTreeSet<PathBuf> {
+        let files = self.written.iter().filter(|it| it.path.parent() == Some(directory));
+        files.map(|it| it.path.clone()).collect()
+    }
+
     /// The SQLite databases, in any directory.
     pub(crate) fn database_files(&self) -> BTreeSet<PathBuf> {
         let databases = self.written.iter().filter(|it| it.is_database);
