@@ -133,13 +133,10 @@ fn check_writable_files(
     if files.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(
-        Code::InvalidManifest,
-        "a mounted file would lose its changes in a failover",
-    )
-    .because(format!("a single file cannot be a volume: {}", files.join(", ")))
-    .next(
-        "for data, mount its directory; for configuration, add :ro or set its source to \
+    Err(Failure::new(Code::InvalidManifest, "a mounted file would lose its changes in a failover")
+        .because(format!("a single file cannot be a volume: {}", files.join(", ")))
+        .next(
+            "for data, mount its directory; for configuration, add :ro or set its source to \
              \"copy\" in [compose.paths]",
-    ))
+        ))
 }
