@@ -3,7 +3,7 @@
 RUNG_BIN and the network are as in quick_start.py.
 """
 
-# test: ci; control::how_to
+# test: slice; control::how_to
 
 import os
 import re

@@ -64,6 +64,8 @@ class Reports(unittest.TestCase):
         with mock.patch.object(run_tests, "SLICE_SECONDS", 0.1):
             runs = run_tests.run_all(jobs[:2], jobs[2:], None, 1)
         self.assertEqual([run.job.name for run in runs], ["a", "b", "c"])
+        runs = run_tests.run_all(jobs[:2], jobs[2:], None, 1, cutoff=0)
+        self.assertEqual([run.job.name for run in runs], ["a", "b"])
 
 
 class Selections(unittest.TestCase):

@@ -36,6 +36,8 @@ MAX_CPU_SHARE = 0.65
 SAMPLE_SECONDS = 0.5
 # No job of the slice starts later than this after the first one.
 SLICE_SECONDS = int(os.environ.get("RUNG_SLICE_SECONDS", "180"))
+# A run that has already taken this long, with its build, omits the slice.
+SLICE_CUTOFF_SECONDS = 3600
 # How far the slice advances with each commit. A slow machine runs about this many jobs.
 SLICE_STEP = 7
 MIN_FREE_MEMORY = 8 << 30
@@ -192,9 +194,9 @@ def count_commits() -> int:
 
 
 def run_all(
-    waiting: list[Job], optional: list[Job], background: Job | None, fixed_jobs: int | None
+    waiting: list[Job], optional: list[Job], background: Job | None, fixed_jobs: int | None, cutoff: float = math.inf
 ) -> list[Run]:
-    """Runs all of `waiting`, and then those of `optional` that can start within `SLICE_SECONDS`."""
+    """Runs all of `waiting`, then those of `optional` that can start within `SLICE_SECONDS` and before `cutoff`."""
     running = [Run(background)] if background else []
     deadline = budget = math.inf
     meter = CpuMeter(running[0].process.pid if running else None)
@@ -202,7 +204,7 @@ def run_all(
     try:
         while waiting or optional or running:
             if optional and not waiting:
-                waiting, optional, budget = optional, [], SLICE_SECONDS
+                waiting, optional, budget, deadline = optional, [], SLICE_SECONDS, cutoff
             if time.monotonic() > deadline:
                 waiting = []
             count = sum(run.job is not background for run in running)
@@ -293,7 +295,8 @@ def main() -> int:
         for job in clusters:
             job.environment |= environment | ({} if "priority" in job.needs else NO_PRIORITY)
         print(f"\n== tests, with {seed} (after {time.monotonic() - started:.0f} s)", flush=True)
-        runs = run_all(required, optional, LINTS if LINTS in jobs else None, fixed_jobs)
+        cutoff = started + SLICE_CUTOFF_SECONDS
+        runs = run_all(required, optional, LINTS if LINTS in jobs else None, fixed_jobs, cutoff)
         passed = summarize(runs, len(known) - len(runs))
     print(f"\n{'Passed' if passed else 'FAILED'} after {time.monotonic() - started:.0f} s, with {seed}")
     return 0 if passed else 1

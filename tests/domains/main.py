@@ -1,6 +1,6 @@
 """Customers' domains get certificates from Pebble, through a resolver of the test's own."""
 
-# test: ci; traffic::customer_domains
+# test: slice; traffic::customer_domains
 
 import os
 import unittest

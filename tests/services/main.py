@@ -1,6 +1,6 @@
 """Apps that share stores: the product of docs/how-to/run-several-services.md, and who may reach what."""
 
-# test: ci, slow; apps::several_services Product
+# test: slice, slow; apps::several_services Product
 # test: ci; apps::attachments Access
 
 import contextlib
