@@ -27,6 +27,12 @@ http {
         client_max_body_size 64m;
         index index.php;
         try_files \$uri \$uri/ /index.php?\$query_string;
+        # Rung deliberately adds these to uploads; see docs/reference/php.md.
+        location /uploads/ {
+            add_header Cache-Control no-cache;
+            add_header Content-Security-Policy sandbox;
+            add_header X-Content-Type-Options nosniff;
+        }
         location ~ \.php\$ {
             include /etc/nginx/fastcgi.conf;
             fastcgi_pass unix:$HOME/fpm-$$.sock;
