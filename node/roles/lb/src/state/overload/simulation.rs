@@ -1,4 +1,4 @@
-//! Runs the limiter and the queue on generated sites, and compares each with the queue turned off.
+//! Runs the limiter and the queue on generated sites. A site is healthy if it needs no queue.
 
 mod model;
 mod sites;
@@ -6,8 +6,8 @@ mod sites;
 use self::model::run;
 use self::sites::{CROWD_END, CROWD_START, Site};
 
-fn sites() -> usize {
-    if std::env::var_os("RUNG_TEST_LONG").is_some() { 500 } else { 40 }
+fn sites(long: usize) -> usize {
+    if std::env::var_os("RUNG_TEST_LONG").is_some() { long } else { 40 }
 }
 
 /// The design was tuned on the sites from 0, 100,000, 700,000,000 and 800,000,000.
@@ -23,10 +23,11 @@ fn a_healthy_site_loses_no_request_to_the_queue() {
             all.iter().zip(latencies).all(|(it, took)| took.is_some_and(|ms| ms <= it.patience / 2))
         },
     );
+    let count = sites(500);
     let harmed =
-        healthy.take(sites()).filter(|(_, (site, all))| run(site, all, true).contains(&None));
+        healthy.take(count).filter(|(_, (site, all))| run(site, all, true).contains(&None));
     let seeds = Vec::from_iter(harmed.map(|(seed, _)| seed));
-    println!("{} of {} healthy sites lost a request", seeds.len(), sites());
+    println!("{} of {count} healthy sites lost a request", seeds.len());
     assert!(seeds.is_empty(), "{seeds:?}");
 }
 
@@ -47,10 +48,10 @@ fn the_reserve_knows_the_rate_of_a_route_whose_responses_lag() {
 }
 
 /// The share of the workers' time that served a client, from 30 s into the crowd.
-fn useful_share(seed: u64, has_queue: bool) -> f64 {
+fn useful_share(seed: u64) -> f64 {
     let (site, requests) = Site::generate(seed, true);
     let period = CROWD_START + 30_000..CROWD_END;
-    let served = requests.iter().zip(run(&site, &requests, has_queue)).filter(|(it, took)| {
+    let served = requests.iter().zip(run(&site, &requests, true)).filter(|(it, took)| {
         it.needs_worker && took.is_some_and(|ms| period.contains(&(it.at + ms)))
     });
     let paused =
@@ -61,13 +62,10 @@ fn useful_share(seed: u64, has_queue: bool) -> f64 {
 
 #[test]
 fn an_overloaded_site_keeps_most_of_its_capacity() {
-    let seeds = || (first_seed()..).take(sites());
-    let count = |has_queue| seeds().filter(|it| useful_share(*it, has_queue) >= 0.85).count();
-    let (on, off) = (count(true), count(false));
-    println!(
-        "of {} overloaded sites, {on} reach 85% of capacity, and {off} without the queue",
-        sites()
-    );
+    // A smaller random sample would sometimes fail by chance.
+    let count = sites(1_500);
+    let good = (first_seed()..).take(count).filter(|it| useful_share(*it) >= 0.85).count();
+    println!("{good} of {count} overloaded sites reach 85% of capacity");
     // This guards the current result. The target of 95% is not reached.
-    assert!(on * 100 >= sites() * 90);
+    assert!(good * 100 >= count * 90);
 }
