@@ -72,6 +72,8 @@ pub(crate) struct Replication {
     pub unacknowledged_since: Option<Instant>,
     /// A moving average of the time that it takes to acknowledge entries.
     pub append_time: Option<Duration>,
+    /// When that average last changed.
+    pub acknowledged_at: Option<Instant>,
     /// When it last requested a read barrier, and last delayed a commit.
     pub read_at: Option<Instant>,
     pub slow_at: Option<Instant>,
@@ -86,6 +88,7 @@ impl Replication {
             self.matched = matched;
             let sample = sent_at.elapsed();
             self.append_time = Some((self.append_time.unwrap_or(sample) * 7 + sample) / 8);
+            self.acknowledged_at = Some(Instant::now());
             self.unacknowledged_since = (matched < self.sent).then_some(sent_at);
         }
     }

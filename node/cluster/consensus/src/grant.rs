@@ -24,6 +24,8 @@ const MAX_LAG: u64 = 16;
 const MAX_UNACKNOWLEDGED: Duration = Duration::from_millis(20);
 /// or takes longer than twice the fastest follower's time, plus this allowance for jitter.
 const JITTER: Duration = Duration::from_millis(1);
+/// Only writes measure that time, so the allowance grows by one part in this many without them.
+const IDLE_DIVISOR: u32 = 100;
 /// A follower requests grants from this surplus of reads over entries on.
 const MIN_SURPLUS: u64 = 2;
 const MAX_SURPLUS: u64 = 16;
@@ -160,12 +162,13 @@ impl State {
     fn may_grant(&self, term: u64, holder: NodeId, last_index: u64) -> bool {
         let Some(contact) = self.contact(term, holder.0) else { return false };
         let (it, now) = (&contact.replication, Instant::now());
+        let idle = it.acknowledged_at.map(|at| now - at).unwrap_or_default();
         self.released_term < Some(term)
             && self.grants_paused_until < Some(now)
             && contact.round_trip < Some(NEARBY)
             && it.matched.is_some_and(|matched| matched + MAX_LAG >= last_index)
             && it.unacknowledged_since.is_none_or(|at| now < at + MAX_UNACKNOWLEDGED)
-            && it.append_time <= Some(2 * self.min_append_time() + JITTER)
+            && it.append_time <= Some(2 * self.min_append_time() + JITTER + idle / IDLE_DIVISOR)
     }
 
     /// When the last grant expires whose holder lacks entry `index`.

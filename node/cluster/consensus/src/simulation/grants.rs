@@ -114,6 +114,23 @@ fn a_holder_reads_without_messages_until_the_next_write() {
 }
 
 #[test]
+fn a_follower_that_was_slow_gets_a_grant_when_writes_have_stopped() {
+    for_seeds(|seed| async move {
+        let scene = Scene::new(seed, 3, 3).await;
+        for id in 21..=25 {
+            let until = Instant::now() + 100 * STEP;
+            scene.cluster.links.buffer_responses(scene.holder, scene.leader, until);
+            write(&scene.group(scene.leader), id).await;
+            sleep(110 * STEP).await;
+        }
+        scene.read_often(scene.holder).await;
+        assert!(!scene.group(scene.holder).is_current());
+        sleep(10 * SECOND).await;
+        scene.acquire_grant().await;
+    });
+}
+
+#[test]
 fn a_lost_holder_stalls_one_write_until_its_grant_has_expired() {
     for_seeds(|seed| async move {
         let scene = Scene::new(seed, 3, 3).await;
