@@ -221,24 +221,48 @@ def check_guard(rung):
 def check_mounted_file(rung):
     """As with Docker, a service finds its changes to a mounted file after any restart."""
     write("notes/site.conf", "shipped")
-    write("notes/add", CGI + 'printf %s "$QUERY_STRING" >>/site.conf; cat /site.conf')
-    write("notes/compose.yaml", NOTES.replace("user: app", "user: root") % (1, "./site.conf:/site.conf", ""))
+    append = '[ "$QUERY_STRING" = clear ] && : >/site.conf || printf %s "$QUERY_STRING" >>/site.conf'
+    write("notes/add", CGI + append + "; cat /site.conf")
+    project = NOTES.replace("user: app", "user: root") % (1, "./site.conf:/site.conf", "")
+    write("notes/compose.yaml", project)
     rung.ctl("deploy", "notes")
 
-    def healthy_pid():
+    def healthy(field):
         [app] = [it for it in rung.status()["apps"] if it["name"] == "notes"]
-        return next((it["pid"] for it in app["web"]["instances"] if it["state"] == "healthy"), None)
+        return next((it[field] for it in app["web"]["instances"] if it["state"] == "healthy"), None)
+
+    def restart():
+        os.kill(pid := healthy("pid"), signal.SIGKILL)
+        wait_for("the restart", lambda: healthy("pid") not in (pid, None))
 
     expect(get(rung, "notes.test", "/cgi-bin/add?1"), "shipped1")
-    # The second start writes nothing.
-    for _ in range(2):
-        os.kill(pid := healthy_pid(), signal.SIGKILL)
-        wait_for("the restart", lambda old=pid: healthy_pid() not in (old, None))
+    restart()
+    # The second start has written nothing.
+    restart()
     expect(get(rung, "notes.test", "/cgi-bin/add?2"), "shipped12")
     write("notes/site.conf", "newer")
     assert "/site.conf" in (found := refusal(rung, "deploy", "notes")), found
     rung.ctl("deploy", "notes", "--accept-data-loss")
     expect(get(rung, "notes.test", "/cgi-bin/add?3"), "newer3")
+    get(rung, "notes.test", "/cgi-bin/add?clear")
+    restart()
+    expect(get(rung, "notes.test", "/cgi-bin/add?4"), "4")
+
+    # What a service writes before it is healthy is kept, also by a new image, and stops no deploy.
+    write("notes/site.conf", "starts:")
+    server = "httpd -f -p 8000 -h /www"
+    project = project.replace(server, f"sh -c 'printf x >>/site.conf; exec {server}'")
+    write("notes/compose.yaml", project)
+    rung.ctl("deploy", "notes", "--accept-data-loss")
+    restart()
+    expect(get(rung, "notes.test", "/cgi-bin/add"), "starts:xx")
+    node = healthy("node")
+    root("plain")
+    build("plain")
+    write("notes/compose.yaml", project.replace("image: web", "image: plain"))
+    rung.ctl("deploy", "notes")
+    print("the new image runs on", healthy("node"), "after", node)
+    expect(get(rung, "notes.test", "/cgi-bin/add"), "starts:xxx" if healthy("node") == node else "starts:x")
     rung.ctl("app", "rm", "notes", "--with-data")
 
 

@@ -21,6 +21,7 @@ use rung_proto::InstanceId;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::adopt::{AdoptError, adopt, has_changes};
+use self::handover::mounted;
 use crate::unsaved::data::{COMPANIONS, is_within};
 use crate::unsaved::{self, FULL_SCAN, UnsavedScan};
 use crate::volume::open_beneath;
@@ -277,7 +278,8 @@ fn warn_unless_recorded(app: &str, result: io::Result<()>) {
 pub(crate) fn retire(private: &Path) {
     if let Some(files) = InstanceFiles::open(private.to_owned()) {
         let (scan, aside) = (files.scan(FULL_SCAN), private.with_file_name(files.name()));
-        if (!scan.paths.is_empty() || scan.visited >= FULL_SCAN || !files.listed().is_empty())
+        let is_needed = !files.listed().is_empty() || !mounted::changed_files(&files).is_empty();
+        if (!scan.paths.is_empty() || scan.visited >= FULL_SCAN || is_needed)
             && let Err(error) = retain(files)
         {
             // The instance's next start would replace them. The node's next start tries again.
