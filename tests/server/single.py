@@ -165,10 +165,14 @@ def greedy_neighbors(site):
         verify(site.stores_of(blog))
 
         allocate_in_query(server, 100, succeeds=True)
+        show_buffers = "ctl db shell blog -- -Atc 'SHOW shared_buffers'"
+        buffers = server.run(show_buffers)
         blog.deploy(f'{POSTGRES}memory = "128MB"\ncpu = 0.5\n')
         read = "cat /sys/fs/cgroup$(cut -d: -f3 /proc/$(pgrep -ox postgres)/cgroup)"
         wait_for("[db] memory applies", lambda: server.run(f"{read}/memory.max") == str(128 << 20))
         wait_for("[db] cpu applies", lambda: server.run(f"{read}/cpu.max") == "5000 10000")
+        # Otherwise the restart could end the next query before the limit does.
+        wait_for("PostgreSQL restarts with fewer buffers", lambda: server.run(show_buffers) != buffers)
         allocate_in_query(server, 100, succeeds=False)
         wait_for_finding(server, "blog.* ran out of memory.*limit: .*128")
         verify(site.stores_of(blog))
