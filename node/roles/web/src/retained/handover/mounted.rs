@@ -35,10 +35,11 @@ pub(crate) fn inherit(
             && UnsavedFiles::service_of(it.name()) == UnsavedFiles::service_of(target.name())
             // The top layer has the mounted files.
             && it.record.layers.first() == target.record.layers.first()
-            && !changed_files(it).is_empty()
     });
     sources.sort_by_key(|it| Reverse(it.record.created_ms));
-    let Some((source, older)) = sources.split_first() else { return Ok(()) };
+    let mut changes =
+        sources.iter().map(|it| (it, changed_files(it))).filter(|it| !it.1.is_empty());
+    let Some((source, files)) = changes.next() else { return Ok(()) };
     // A deploy stops for what a healthy start has written, but not for what each start generates.
     let guarded = source.scan(FULL_SCAN).files_in(&directory());
     if !guarded.is_empty() {
@@ -49,9 +50,9 @@ pub(crate) fn inherit(
     let (lineage, target) = (&Lineage { base, spec, inheritance }, &target);
     let mut transfer =
         Transfer { lineage, source, target, ownership, is_shared: true, is_whole: true };
-    changed_files(source).iter().try_for_each(|path| transfer.move_path(path))?;
+    files.iter().try_for_each(|path| transfer.move_path(path))?;
     // Otherwise a crash loop would retain the folders of every start.
-    older.iter().filter(|it| it.expires_ms.is_some()).for_each(InstanceFiles::release);
+    changes.filter(|it| it.0.expires_ms.is_some()).for_each(|it| it.0.release());
     Ok(())
 }
 
