@@ -43,7 +43,7 @@ README = {
     "100B responses: per CPU second": "Proxied 100-byte responses per CPU second, app on the same node",
     "Publish, 3 nodes, 500 in flight: jobs per second": "Confirmed jobs per second, three nodes, 500 in flight",
     "PostgreSQL engine, simple-update, prepared: per second": "pgbench updates per second, three PostgreSQL servers",
-    "PostgreSQL engine, saturated: CPU ms each": "CPU ms per request with SQL, Redis and a queue, at saturation",
+    "PostgreSQL engine, saturated: CPU ms each": "CPU ms per request with PostgreSQL, Redis and a queue, saturated",
     "PostgreSQL engine, only writes: CPU ms each": "CPU ms per write to those stores, 96 clients",
 }
 # These do less than Rung, so they are shown but decide no loss.
