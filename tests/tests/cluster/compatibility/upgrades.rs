@@ -84,6 +84,10 @@ fn start_released(released: &Path) -> (Cluster, PathBuf) {
     cluster.make_token(2);
     (2..=3).for_each(|number| cluster.join(number));
     cluster.wait_settled();
+    // On a saturated machine they would be measured as distant, which adds an instance.
+    for dc in ["east", "west"] {
+        cluster.ctl(&["dc", "region", dc, "local"]).expect(0);
+    }
     (cluster, old)
 }
 
