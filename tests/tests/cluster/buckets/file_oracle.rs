@@ -84,16 +84,19 @@ struct Comparison {
     _agent: LocalAgent,
 }
 
-fn connect(cluster: &Cluster, node: &str) -> Connection {
+/// Connects to the instance that is not on `other`, and returns its node.
+fn connect_elsewhere(cluster: &Cluster, other: &str) -> (String, Connection) {
     until("the instance accepts connections", SOON, || {
-        let instance = cluster.healthy("disk").into_iter().find(|it| it.node == node)?;
-        Connection::open((cluster.ip(node), instance.port?).into())
+        let instance = cluster.healthy("disk").into_iter().find(|it| it.node != other)?;
+        let connection = Connection::open((cluster.ip(&instance.node), instance.port?).into())?;
+        Some((instance.node, connection))
     })
 }
 
 impl Comparison {
     fn start() -> Self {
-        let mut cluster = Cluster::builder().nodes(3).start();
+        // With two data centers, a node's return could move the surviving instance.
+        let mut cluster = Cluster::builder().nodes(3).dcs(&["east"]).start();
         let folder = cluster.new_folder();
         fs::create_dir_all(folder.join("media")).unwrap();
         fs::write(folder.join("rung.toml"), MANIFEST).unwrap();
@@ -108,7 +111,7 @@ impl Comparison {
         let port = BufReader::new(agent.0.stdout.as_mut().unwrap()).lines().next();
         let local = ([127, 0, 0, 1], port.unwrap().unwrap().parse().unwrap()).into();
         let processes = (0..HOLDERS + 2).map(|index| Process {
-            shared: connect(&cluster, &nodes[index % 2]),
+            shared: connect_elsewhere(&cluster, &nodes[1 - index % 2]).1,
             local: Connection::open(local).unwrap(),
             file: None,
         });
@@ -301,7 +304,10 @@ impl Comparison {
         });
         for process in self.processes.iter_mut().skip(side).step_by(2) {
             assert_eq!(process.local.call("kill"), "ok");
-            (process.shared, process.file) = (connect(&self.cluster, &node), None);
+            process.file = None;
+            // After a slow restart, the instance has moved to the third node.
+            (self.nodes[side], process.shared) =
+                connect_elsewhere(&self.cluster, &self.nodes[1 - side]);
         }
         self.both(survivor, "open page O_RDWR");
         eventually("the lease expires", SOON, || self.shared(survivor, "flock LOCK_EX") == "ok");
