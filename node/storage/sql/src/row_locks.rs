@@ -48,6 +48,8 @@ impl Lock {
     pub const INTENT: u16 = 1 << 10;
     /// All rows of the table are locked.
     pub const TABLE: u16 = 1 << 11;
+    /// A probe that decides whether an `INSERT` is a duplicate, so even a deadlock cannot waive it.
+    pub const DECISIVE: u16 = 1 << 12;
 
     /// Whether a request for this lock must wait for a transaction that holds the key in `modes`.
     pub fn waits_for(self, modes: u16) -> bool {
@@ -67,6 +69,11 @@ impl Lock {
 
     pub fn is_probe(self) -> bool {
         self.modes & Self::PROBE != 0
+    }
+
+    /// Whether the statement fails or skips its row even if the holder commits.
+    pub fn is_waivable(self) -> bool {
+        self.is_probe() && self.modes & Self::DECISIVE == 0
     }
 
     /// The lock that a deferred foreign key takes at commit.

@@ -118,19 +118,66 @@ fn a_bulk_write_neither_waits_for_unrelated_rows_nor_aborts_their_holder() {
     assert_eq!(one.value("SELECT sum(n) FROM parents"), "20002");
 }
 
-#[test]
-fn a_deadlock_fails_one_statement() {
-    let cluster = Cluster::unhurried();
-    let (mut one, mut other) = clients(&cluster);
-    one.run(&format!("BEGIN; {ADD_TO_FIRST}"));
-    other.run(&format!("BEGIN; {ADD_TO_SECOND}"));
-    let threads = [(one, ADD_TO_SECOND), (other, ADD_TO_FIRST)].map(|(mut client, statement)| {
-        std::thread::spawn(move || (client.query(statement).err(), client.run("COMMIT")))
+/// Two transactions run their first statements, and then their second ones at once. Returns the
+/// sorted errors of those, with the results of `COMMIT`.
+fn cross(cluster: &Cluster, transactions: [[&str; 2]; 2]) -> [(Option<String>, String); 2] {
+    let begun = transactions.map(|[first, second]| {
+        let mut client = cluster.client();
+        client.run(&format!("BEGIN; {first}"));
+        (client, second.to_owned())
+    });
+    let threads = begun.map(|(mut client, statement)| {
+        std::thread::spawn(move || (client.query(&statement).err(), client.run("COMMIT")))
     });
     let mut results = threads.map(|thread| thread.join().unwrap());
     results.sort();
+    results
+}
+
+#[test]
+fn a_deadlock_fails_one_statement() {
+    let cluster = Cluster::unhurried();
+    cluster.client().run(SCHEMA);
+    let results = cross(&cluster, [[ADD_TO_FIRST, ADD_TO_SECOND], [ADD_TO_SECOND, ADD_TO_FIRST]]);
     assert_eq!(results, [(None, "COMMIT".into()), (Some("40P01".into()), "ROLLBACK".into())]);
     assert_eq!(cluster.client().value("SELECT sum(n) FROM parents"), "2");
+}
+
+#[test]
+fn an_insert_deadlocks_rather_than_skip_a_row_that_is_being_deleted() {
+    for (first, second, target) in [
+        ("(1, 8)", "(2, 9)", ""),
+        ("(8, 1)", "(9, 2)", ""),
+        ("(3, 1)", "(3, 2)", "(score)"),
+        ("(3, 3), (1, 8)", "(3, 3), (2, 9)", ""),
+    ] {
+        let cluster = Cluster::unhurried();
+        cluster.client().run(SCHEMA);
+        cluster.client().run("INSERT INTO users (score) VALUES (1), (2), (3)");
+        let delete = |id| format!("DELETE FROM users WHERE id = {id}");
+        let insert = |rows| {
+            format!("INSERT INTO users (id, score) VALUES {rows} ON CONFLICT {target} DO NOTHING")
+        };
+        let results =
+            cross(&cluster, [[&delete(1), &insert(second)], [&delete(2), &insert(first)]]);
+        let expected = [(None, "COMMIT".into()), (Some("40P01".into()), "ROLLBACK".into())];
+        assert_eq!(results, expected, "{first} {target}");
+    }
+}
+
+#[test]
+fn a_wait_that_postgresql_does_not_have_causes_no_deadlock() {
+    let add_parent = "INSERT INTO parents (id) VALUES (9)";
+    for (awaited, statement, error) in [
+        (ADD_TO_SECOND, "INSERT INTO parents VALUES (3, 'b') ON CONFLICT DO NOTHING", None),
+        (ADD_TO_SECOND, "INSERT INTO parents VALUES (3, 'b')", Some("23505")),
+        (add_parent, "INSERT INTO children VALUES (5, 9)", Some("23503")),
+    ] {
+        let cluster = Cluster::unhurried();
+        cluster.client().run(SCHEMA);
+        let results = cross(&cluster, [[ADD_TO_FIRST, statement], [awaited, ADD_TO_FIRST]]);
+        assert_eq!(results.each_ref().map(|(it, _)| it.as_deref()), [None, error], "{statement}");
+    }
 }
 
 #[test]

@@ -156,16 +156,10 @@ impl Claims {
         };
         let awaited = table.awaited_by(number);
         if awaited.contains(&number) {
-            // A statement that only probes can do without waiting, as if it had come earlier.
-            let only_probes =
-                |it: &Request| it.locks.iter().all(|it| it.is_probe() || it.modes == Lock::INTENT);
-            if table
-                .requests
-                .extract_if(.., |it| awaited.contains(&it.owner) && only_probes(it))
-                .count()
-                == 0
-            {
-                table.requests.remove(at);
+            let mut requests = table.requests.iter();
+            let waived = requests.position(|it| awaited.contains(&it.owner) && table.may_waive(it));
+            table.requests.remove(waived.unwrap_or(at));
+            if waived.is_none() {
                 return Err(ShardError::Deadlock);
             }
             drop(table);
@@ -338,6 +332,13 @@ impl Table {
         };
         self.blockers(number, locks, self.is_autocommit(number)).next().is_none()
             && !self.requests.iter().any(has_priority)
+    }
+
+    /// Whether a statement that has changed nothing can stop waiting, to resolve a deadlock.
+    fn may_waive(&self, request: &Request) -> bool {
+        let is_free = |lock| self.blockers(request.owner, &[lock], false).next().is_none();
+        let holds_nothing = |lock: Lock| lock.is_probe() || lock.modes == Lock::INTENT;
+        request.locks.iter().all(|it| it.is_waivable() || holds_nothing(*it) && is_free(*it))
     }
 
     fn grant(&mut self, number: u64, locks: &[Lock]) {

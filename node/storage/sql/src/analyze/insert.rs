@@ -66,7 +66,9 @@ impl Analyzer<'_> {
             let key = row_key(&relation, &quoted(&relation.name));
             returning.push_str(&format!("{and} rung_note_row({key})"));
         }
-        let Source { names, mut rows, keys } = source;
+        let Source { names, mut rows, mut keys } = source;
+        keys.has_arbiter = self.arbiter.is_some()
+            || matches!(&insert.on, Some(OnInsert::OnConflict(it)) if it.conflict_target.is_some());
         if self.snapshots.need_filling() {
             rows = format!("SELECT * FROM ({rows}){}", self.snapshots.where_clause(None));
         }

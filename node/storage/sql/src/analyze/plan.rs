@@ -30,6 +30,8 @@ pub(crate) struct KeyValues {
     pub columns: Vec<String>,
     /// SQLite's text of each value; None if it has an effect or another value next time.
     pub rows: Vec<Vec<Option<String>>>,
+    /// `ON CONFLICT` names a key.
+    pub has_arbiter: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -234,7 +234,9 @@ impl LockLog {
         log.statement.footprint.is_skipped = inserted == Some(0) && log.catalog.shard.is_none();
         // An upsert locks a row even if its condition rejects the row.
         let is_rejected = statement.is_upsert() && !has_failed;
-        let modes = if is_rejected { Lock::NO_KEY_UPDATE } else { Lock::PROBE };
+        let mut probe = Lock::PROBE | if plan.tag == Tag::Insert { Lock::DECISIVE } else { 0 };
+        // Like PostgreSQL, a single row needs no key after the first duplicate.
+        let needs_all_keys = plan.keys.rows.len() > 1 || plan.keys.has_arbiter;
         let keys = log.keys(&table.name);
         drop(log);
         let pure = |sql: &Option<String>| sql.clone().filter(|sql| !is_volatile(sql));
@@ -249,10 +251,20 @@ impl LockLog {
                 Some(index.and_then(|it| row.get(it)).map_or(ValueRef::Null, KeyValue::get))
             };
             let mut log = self.0.lock();
-            for key in &keys.unique {
-                log.lock(keys.id, row_key(keys.id, key, Some((0, &value))), modes);
+            let row = Some::<Row<'_, '_>>((0, &value));
+            for (key, number) in keys.unique.iter().zip(1..) {
+                let Some(lock) = row_key(keys.id, key, row) else { continue };
+                let modes = if is_rejected { Lock::NO_KEY_UPDATE } else { probe };
+                log.lock(keys.id, Some(lock), modes);
+                let is_last = number == keys.unique.len() + keys.computed.len();
+                if probe != Lock::PROBE && !needs_all_keys && !is_last {
+                    let values = Vec::from_iter(key.iter().filter_map(|it| self::value(row, it.1)));
+                    if !evaluate(connection, &keys.lookup(&table.name, key), &values).is_empty() {
+                        probe = Lock::PROBE;
+                    }
+                }
             }
-            log.lock_computed(&keys, None, Some((0, &value)), Lock::PROBE);
+            log.lock_computed(&keys, None, row, probe);
         }
     }
 }

@@ -59,6 +59,13 @@ impl TableKeys {
         keys
     }
 
+    /// A query for the row with a value of this key.
+    pub fn lookup(&self, table: &str, key: &Key) -> String {
+        let columns = key.iter().filter_map(|(_, at)| self.columns.iter().find(|it| it.1 == *at));
+        let conditions = Vec::from_iter(columns.map(|(name, _)| format!("{} = ?", quoted(name))));
+        format!("SELECT 1 FROM {} WHERE {}", quoted(table), conditions.join(" AND "))
+    }
+
     fn query(
         &self,
         table: &Relation,
