@@ -14,7 +14,7 @@ use rung_tests::namespaces::{self, Cut};
 use rung_tests::process::signal;
 use rung_tests::sql::{SqlClient, texts};
 use rung_tests::workload::on_door;
-use rung_tests::{Cluster, eventually};
+use rung_tests::{Cluster, eventually, until};
 use tokio_postgres::{Client, Error};
 
 use crate::db_operations::wait_promotable;
@@ -207,8 +207,13 @@ fn inject(fault: Fault, cluster: &mut Cluster, checker: &Checker, nodes: &[Strin
             cluster.restart(&nodes[0]);
         }
         Fault::Promotion => {
-            wait_promotable(cluster, &nodes[1], APP);
-            cluster.ctl(&["promote", &nodes[1]]).expect(0);
+            // After a failover, the handover back to the last promoted node can intervene.
+            let promotion = until("the database has a primary to replace", SOON, || {
+                wait_promotable(cluster, &nodes[1], APP);
+                let run = cluster.ctl(&["promote", &nodes[1]]);
+                (!run.stderr.contains("to elect a primary")).then_some(run)
+            });
+            promotion.expect(0);
         }
     }
 }
