@@ -370,7 +370,13 @@ impl Table {
         let Some(owner) = self.owners.get_mut(&number).filter(|it| !it.locks.is_empty()) else {
             return;
         };
-        let mut held = std::mem::take(&mut owner.locks);
+        let held = std::mem::take(&mut owner.locks);
+        // A part of a lock would not keep others out, but could make them wait in a cycle.
+        let is_held = |lock: &Lock| {
+            let mut holders = self.holders.get(&lock.key).into_iter().flatten();
+            holders.any(|(holder, modes)| *holder == number && modes & lock.modes == lock.modes)
+        };
+        let kept = Vec::from_iter(locks.iter().copied().filter(is_held));
         for Lock { key, .. } in &held {
             let Some(holders) = self.holders.get_mut(key) else { continue };
             holders.retain(|(holder, _)| *holder != number);
@@ -378,13 +384,7 @@ impl Table {
                 self.holders.remove(key);
             }
         }
-        let mut needed: HashMap<u64, u16> = HashMap::new();
-        locks.iter().for_each(|lock| *needed.entry(lock.key).or_default() |= lock.modes);
-        held.retain_mut(|lock| {
-            lock.modes &= needed.get(&lock.key).unwrap_or(&0);
-            lock.modes != 0
-        });
-        self.grant(number, &held);
+        self.grant(number, &kept);
         self.grant_requests();
     }
 
@@ -445,6 +445,19 @@ mod tests {
         }
         assert!(!claims.request(owners[2], &update(owners[0])));
         assert_eq!(claims.poll(owners[2], NEVER).err(), Some(ShardError::Deadlock));
+    }
+
+    #[test]
+    fn a_statement_that_needs_other_modes_after_its_wait_causes_no_deadlock() {
+        let claims = Claims::default();
+        let [first, second] = [(); 2].map(|()| claims.register(false));
+        let [kept, inserted] = [Lock::NO_KEY_UPDATE, Lock::INSERTED]
+            .map(|modes| [Lock { key: 1, modes: modes | Lock::WRITTEN }]);
+        assert!(claims.request(first, &kept) && !claims.request(second, &kept));
+        claims.retain(first, &inserted);
+        assert!(!claims.request(first, &inserted) && is_granted(&claims, second));
+        claims.retain(second, &inserted);
+        assert!(!claims.request(second, &inserted) && is_granted(&claims, first));
     }
 
     #[test]
