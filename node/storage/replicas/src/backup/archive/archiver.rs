@@ -149,7 +149,7 @@ impl Archiver {
             let (settled, asked_ms) = (shard.position(), now_ms());
             match shard.read_log(from, PIECE).await? {
                 LoggedEntries::Purged => {
-                    self.status.gaps += 1;
+                    self.count_gap("the log was purged");
                     self = self.end_chain().await?;
                 }
                 LoggedEntries::Next(entries, next) if entries.is_empty() && next == from => {
@@ -185,8 +185,15 @@ impl Archiver {
         if asked_ms.saturating_sub(since_ms) < OTHER_MS {
             return Ok(self);
         }
-        (self.lacks, self.status.gaps) = (None, self.status.gaps + 1);
+        self.lacks = None;
+        self.count_gap("the log lacks commits that the replica has");
         self.end_chain().await
+    }
+
+    fn count_gap(&mut self, cause: &str) {
+        self.status.gaps += 1;
+        let (dir, after) = (&self.status.dir, self.status.sequence);
+        tracing::warn!(dir, after, cause, "an archive has a gap until its next base backup");
     }
 
     async fn end_chain(mut self) -> Result<Self, StepError> {
@@ -197,7 +204,7 @@ impl Archiver {
         blocking(move || {
             let entries = entries.iter().map(|one| (one.index, one.at_ms, &one.entry[..]));
             if self.writer.take(entries, next)? == Intake::Gap {
-                self.status.gaps += 1;
+                self.count_gap("a log entry does not continue the archive");
             }
             Ok(self)
         })
@@ -222,7 +229,7 @@ impl Archiver {
                 LoggedEntries::Next(..) if Instant::now() < until => sleep(TOLD_AGAIN).await,
                 // The base closes the gap.
                 LoggedEntries::Next(..) | LoggedEntries::Purged => {
-                    self.status.gaps += 1;
+                    self.count_gap("the log does not reach the new base");
                     self = self.end_chain().await?;
                 }
             }
