@@ -1,5 +1,6 @@
 -- The app's tables, as `Table` in schema.rs. This needs no Citus.
-SELECT c.oid::regclass::text AS name, relname AS unqualified, quote_ident(nspname) AS schema,
+SELECT * FROM (
+SELECT c.oid::regclass::text AS name, c.oid, relname AS unqualified, quote_ident(nspname) AS schema,
     ARRAY(SELECT json_build_object('name', attname, 'type_name', atttypid::regtype::text)
           FROM pg_attribute
           WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
@@ -38,4 +39,8 @@ SELECT c.oid::regclass::text AS name, relname AS unqualified, quote_ident(nspnam
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence <> 't'
     AND pg_get_userbyid(relowner) = current_database()
-ORDER BY 1
+ORDER BY 1 OFFSET 0
+) tables
+-- A table that was dropped meanwhile, such as a moved shard, has null definitions. The offset
+-- makes this check follow them.
+WHERE pg_table_is_visible(oid) IS NOT NULL

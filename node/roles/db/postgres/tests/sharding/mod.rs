@@ -165,3 +165,21 @@ async fn a_refused_table_is_accepted_after_the_suggested_migration() {
         app.rows("ROLLBACK").await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_that_is_dropped_while_the_schema_is_read_is_omitted() {
+    let lab = Lab::found().await;
+    let open = async || {
+        let server = Box::new(connect_as_app(&lab.home(1).socket()).await.unwrap());
+        Session::open(server, DATABASE, Login::App).await.unwrap()
+    };
+    let (reader, other) = (open().await, open().await);
+    other.rows("CREATE TABLE kept (id int UNIQUE); CREATE TABLE gone (id int)").await.unwrap();
+    other.rows("CREATE UNIQUE INDEX ON gone (id)").await.unwrap();
+    // The snapshot keeps the table in the catalog, as that of a running query does.
+    reader.rows("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await.unwrap();
+    other.rows("DROP TABLE gone").await.unwrap();
+    let tables = Schema::read(&reader).await.unwrap().distributions();
+    let has = |name| tables.iter().any(|it| it.table == name);
+    assert!(has("kept") && !has("gone"), "{tables:?}");
+}
