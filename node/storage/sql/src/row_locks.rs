@@ -71,7 +71,7 @@ impl Lock {
         self.modes & Self::PROBE != 0
     }
 
-    /// Whether the statement fails or skips its row even if the holder commits.
+    /// Whether a deadlock may end this wait. The statement then fails or skips its row.
     pub fn is_waivable(self) -> bool {
         self.is_probe() && self.modes & Self::DECISIVE == 0
     }
